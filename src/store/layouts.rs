@@ -3,17 +3,20 @@
 //! A stored [format](crate::format) has only the hash of each layout. The text is stored once, in
 //! `about` under the name `layout <hash>`, no later than the first value that uses it. The hash
 //! determines the text, so concurrent hosts need no coordination, and no entry ever changes.
+//!
+//! A process that may not write `about` leaves the texts inside the formats, as far as they fit.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 
 use super::collections::RowChange;
 use super::pending::PendingChange;
 use super::{Backend, StoreError, WriteOp};
-use crate::codec::format::{add_layout_texts, layout_hash, remove_layout_texts};
+use crate::codec::format::{add_layout_texts, layout_hash, parse, remove_layout_texts};
 use crate::deterministic::{HashMap, HashSet};
 
 /// What a process knows about the layouts in one store. Bounded by the stored layouts.
@@ -23,8 +26,11 @@ pub(crate) struct Layouts {
     texts: RwLock<HashMap<u64, Arc<str>>>,
     /// The layouts that this process has committed.
     saved: RwLock<HashSet<u64>>,
-    /// The stored form of each record format whose layouts are saved, by the address of the format.
-    record_formats: RwLock<HashMap<usize, &'static str>>,
+    /// The stored form of each record format whose layouts are saved, by the address of the format
+    /// and the room for its texts.
+    record_formats: RwLock<HashMap<(usize, usize), &'static str>>,
+    /// Whether formats keep their texts, because this process may not write `about`.
+    is_inline: AtomicBool,
 }
 
 /// A layout with its hash.
@@ -59,10 +65,12 @@ impl Layouts {
     /// each layout that may be new. Returns the hashes of these layouts.
     pub(super) fn extract(&self, ops: &mut Vec<WriteOp>) -> Vec<u64> {
         let mut new = Vec::new();
+        let room = if self.is_inline.load(Ordering::Relaxed) { MAX_INLINE_BYTES } else { 0 };
         for op in &mut *ops {
             let formats = match op {
                 WriteOp::Append { format, .. } => {
-                    format.manifest = self.extract_from_record(format.manifest, &mut new);
+                    let room = room.saturating_sub(format.codec.len() + 1);
+                    format.manifest = self.extract_from_record(format.manifest, room, &mut new);
                     continue;
                 }
                 WriteOp::Merge { formats, .. } => &mut formats[..],
@@ -80,7 +88,7 @@ impl Layouts {
                 _ => continue,
             };
             for format in formats {
-                if let Cow::Owned(reduced) = self.extract_from(format, &mut new) {
+                if let Cow::Owned(reduced) = self.extract_from(format, room, &mut new) {
                     *format = reduced;
                 }
             }
@@ -88,6 +96,12 @@ impl Layouts {
         let hashes = new.iter().map(|layout| layout.hash).collect();
         ops.extend(new.into_iter().map(WriteOp::AddLayout));
         hashes
+    }
+
+    /// Makes later writes leave the texts of layouts inside their formats.
+    #[cfg(feature = "postgres")]
+    pub(super) fn keep_inline(&self) {
+        self.is_inline.store(true, Ordering::Relaxed);
     }
 
     /// Records that a write has committed the layouts that [`extract`](Self::extract) has returned.
@@ -121,20 +135,28 @@ impl Layouts {
         self.texts.write().extend(layouts.into_iter().map(|layout| (layout.hash, layout.text)));
     }
 
-    fn extract_from<'a>(&self, format: &'a str, new: &mut Vec<StoredLayout>) -> Cow<'a, str> {
-        remove_layout_texts(format, |hash, text| {
+    /// Returns the stored form of a format, which keeps its texts if it has at most `room` bytes.
+    fn extract_from<'a>(
+        &self,
+        format: &'a str,
+        room: usize,
+        new: &mut Vec<StoredLayout>,
+    ) -> Cow<'a, str> {
+        let reduced = remove_layout_texts(format, |hash, text| {
             if !self.saved.read().contains(&hash) && new.iter().all(|layout| layout.hash != hash) {
                 // A peer can supply a text that does not have its hash.
                 new.extend(StoredLayout::verified(hash, text));
             }
             true
-        })
+        });
+        if format.len() <= room && has_valid_texts(format) { format.into() } else { reduced }
     }
 
     /// Like `extract_from`, but allocates only until the layouts are saved.
     fn extract_from_record(
         &self,
         format: &'static str,
+        room: usize,
         new: &mut Vec<StoredLayout>,
     ) -> &'static str {
         // The leak is bounded by the types of the program.
@@ -142,15 +164,16 @@ impl Layouts {
         if !format.contains('~') {
             return format;
         }
-        if let Some(known) = self.record_formats.read().get(&format.as_ptr().addr()) {
+        let key = (format.as_ptr().addr(), room);
+        if let Some(known) = self.record_formats.read().get(&key) {
             return known;
         }
-        let text = self.extract_from(format, new);
+        let text = self.extract_from(format, room, new);
         let mut all = REDUCED.lock();
         let reduced = all.get(&*text).copied().unwrap_or_else(|| text.into_owned().leak());
         all.insert(reduced);
         if new.is_empty() {
-            self.record_formats.write().insert(format.as_ptr().addr(), reduced);
+            self.record_formats.write().insert(key, reduced);
         }
         reduced
     }
@@ -166,8 +189,8 @@ impl FromIterator<StoredLayout> for Layouts {
 
 /// Returns a stored format with the texts of its layouts. May block.
 ///
-/// A layout can be missing after a copy by an earlier release. Its values are then read as if they
-/// had no layout.
+/// A layout can be missing after a copy by an earlier release. Its values then keep only the hash
+/// of the layout.
 pub(crate) fn complete(backend: &dyn Backend, mut format: String) -> Result<String, StoreError> {
     let mut unknown = BTreeSet::new();
     backend.layouts().add_known(&mut format, &mut unknown);
@@ -177,3 +200,12 @@ pub(crate) fn complete(backend: &dyn Backend, mut format: String) -> Result<Stri
     }
     Ok(backend.layouts().with_known(format))
 }
+
+fn has_valid_texts(format: &str) -> bool {
+    let mut layouts = parse(format).filter_map(|it| it.layout_hash.zip(it.layout_text));
+    layouts.all(|(hash, text)| layout_hash(text) == hash)
+}
+
+/// The maximum length in bytes of a format that keeps its texts. Releases without layouts pass a
+/// stored format on unchanged, and refuse a longer one in a journal sync.
+const MAX_INLINE_BYTES: usize = 2_048;

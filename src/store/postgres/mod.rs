@@ -282,10 +282,14 @@ impl PostgresBackend {
         if about.version == UNFINISHED_VERSION {
             identity.mark_unfinished();
         }
+        let layouts = Layouts::default();
+        if about.lacks_insert {
+            layouts.keep_inline();
+        }
         Self {
             target,
             identity,
-            layouts: Layouts::default(),
+            layouts,
             is_copy: about.is_copy.into(),
             runtime: Handle::current(),
             idle: Mutex::default(),

@@ -95,7 +95,7 @@ async fn database_row_holds_only_the_hash_of_its_layout() {
 }
 
 #[tokio::test]
-async fn database_user_without_insert_on_about_commits() {
+async fn database_user_without_insert_on_about_stores_layouts_inside_formats() {
     let Some(server) = Postgres::start().unwrap() else { return };
     let owner = server.url("postgres", "postgres");
     drop(Store::connect(&owner).await.unwrap());
@@ -107,9 +107,14 @@ async fn database_user_without_insert_on_about_commits() {
 
     let url = server.url("billing", "postgres");
     let database = Backend::Database { server: Box::new(server), url };
-    fill::<Base>(&database.open().await).await;
+    fill::<InsertedVariant>(&database.open().await).await;
     assert_eq!(layouts(&database).await, [""; 0]);
     check::<Base>(&database).await;
+
+    // A layout that does not fit is left out, so only a build with the same layout reads the value.
+    let changed = run::<Large>(&database.open().await, Command::Increment).await.unwrap();
+    assert!(run::<Base>(&database.open().await, Command::Get).await.is_err());
+    assert_eq!(run::<Large>(&database.open().await, Command::Get).await, Ok(changed));
 }
 
 #[tokio::test]

@@ -15,6 +15,8 @@ pub(crate) struct About {
     pub(crate) version: u32,
     pub(crate) id: u128,
     pub(crate) is_copy: bool,
+    /// Whether a user that writes to the store lacks `INSERT` on this table.
+    pub(crate) lacks_insert: bool,
 }
 
 impl Target {
@@ -46,7 +48,9 @@ impl Target {
         }
         let about = self.read_version(&link).await.map_err(to_error)??;
         self.migrate(&link).await.map_err(to_error)?;
-        Ok((link, about, warnings))
+        let privilege = link.rows(self, LACKS_INSERT, &[]).await.map_err(to_error)?;
+        let lacks_insert = privilege.first().is_some_and(|row| row.get(0));
+        Ok((link, About { lacks_insert, ..about }, warnings))
     }
 
     async fn read_version(&self, link: &Link) -> Result<Result<About, StoreError>, Failure> {
@@ -66,7 +70,12 @@ impl Target {
         let version = value("version").parse();
         let id = u128::from_str_radix(&value("id"), 16);
         let is_copy = !value("copied").is_empty();
-        let about = version.ok().zip(id.ok()).map(|(version, id)| About { version, id, is_copy });
+        let about = version.ok().zip(id.ok()).map(|(version, id)| About {
+            version,
+            id,
+            is_copy,
+            lacks_insert: false,
+        });
         let path = self.name.clone().into();
         Ok(match about {
             Some(About { version, .. }) if version > VERSION && version != UNFINISHED_VERSION => {
@@ -187,6 +196,7 @@ const SETTINGS: &str = "SELECT current_setting('server_version_num')::int4, \
         WHERE pg_catalog.has_schema_privilege('public', name::text, 'CREATE'))";
 /// Checks whether the tables exist. The query fails for a user without access to the schema.
 const TABLES_EXIST: &str = "SELECT to_regclass('tellwire.about') IS NOT NULL";
+const LACKS_INSERT: &str = "SELECT NOT pg_catalog.has_table_privilege('tellwire.about', 'INSERT')";
 const ABOUT: &str = "SELECT name, value FROM tellwire.about WHERE name NOT LIKE 'layout %'";
 /// PL/pgSQL statements that create the tables. The advisory lock ensures that only one node creates
 /// the tables if several nodes connect concurrently.

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::store::layouts::StoredLayout;
+use crate::store::postgres::PostgresBackend;
 use crate::store::postgres::connection::link::{Arg, Failure, Link};
-use crate::store::postgres::connection::settings::Target;
 
 /// The layouts of all values that a writer has been given.
 #[derive(Default)]
@@ -38,13 +38,18 @@ impl WrittenLayouts {
 }
 
 /// Inserts layouts in a transaction of their own.
-pub(crate) async fn insert(target: &Target, link: &Link, args: &[Arg]) -> Result<(), Failure> {
-    match link.rows(target, INSERT, args).await {
+pub(super) async fn insert(
+    backend: &PostgresBackend,
+    link: &Link,
+    args: &[Arg],
+) -> Result<(), Failure> {
+    match link.rows(&backend.target, INSERT, args).await {
         // Earlier releases did not need this privilege, so its lack must not stop their users.
         Err(Failure::Denied(reason)) => {
+            backend.layouts.keep_inline();
             tracing::warn!(
                 reason,
-                "failed to store the layouts of types, so a changed type may misread new values; \
+                "failed to store the layouts of types, so each value carries its own, up to 2 KiB; \
                  the database user needs `GRANT INSERT ON tellwire.about`"
             );
             Ok(())

@@ -314,7 +314,7 @@ impl Writer {
         let call = async {
             let target = &backend.target;
             if let Some(unsaved) = &unsaved {
-                layouts::insert(target, &link, unsaved).await?;
+                layouts::insert(&backend, &link, unsaved).await?;
             }
             let send = async || -> Result<Option<Vec<i64>>, Failure> {
                 let rows = link.commit_within(target, limit, sql, args).await?;
