@@ -9,12 +9,13 @@ use std::{env, fs, io};
 use redb::{ReadableTable, TableDefinition};
 use serde_json::Value;
 use tellwire::Store;
-use tellwire::codec::stored_format;
+use tellwire::codec::{Bincode, CodecRegistry, stored_format};
+use tellwire::entity::Verdict;
 use tellwire::node::Peers;
 use tellwire::testkit::Postgres;
 
 use super::builds::{
-    AddedField, Base, Build, InsertedVariant, Large, Reordered, order, order_with, with,
+    AddedField, Base, Build, InsertedVariant, Large, Reordered, build, order, order_with, with,
 };
 use super::data::first_record;
 use super::fixtures::{Backend, WAIT};
@@ -22,6 +23,11 @@ use super::folds::fold_into;
 use super::host::{Command, Host, KEY, KIND, cluster, node, run, verify};
 
 const GOLDEN_FILE: &str = "tests/golden/store-5-layouts.lz4";
+
+build!(Guessing, guessing, Bincode, { schema = 1 },
+    { id: u32, note: String, line: Line },
+    { count: u32, rebate: u32, status: Status },
+    { Open, Paid, Refunded });
 
 #[tokio::test]
 async fn synced_record_is_read_after_the_store_is_opened_again() {
@@ -128,6 +134,18 @@ async fn update_without_a_change_leaves_the_state_of_an_earlier_release_alone() 
     host.entities.update(KEY, WAIT, |_: &mut Base| {}).await.unwrap();
     host.stop().await;
     assert_eq!(hashes(), before);
+}
+
+#[tokio::test]
+async fn verify_lists_guesses_with_and_without_rust_types() {
+    let store = Store::in_memory();
+    run::<Base>(&store, Command::Remind(order().to_string())).await.unwrap();
+    let registry = CodecRegistry::from_tables(&[Guessing::table()]).unwrap();
+    let untyped = store.verify_with(KIND, |_, _, _| Verdict::Decoded).registry(registry);
+    for report in [verify::<Guessing>(&store).await, untyped.await.unwrap()] {
+        let report = report.to_string();
+        assert!(report.lines().any(|it| it.contains("guess") && it.contains("rebate")), "{report}");
+    }
 }
 
 /// The file has an event and a reminder of [`InsertedVariant`], and a state in which [`Base`] has

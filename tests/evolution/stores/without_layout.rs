@@ -3,8 +3,8 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tellwire::Store;
-use tellwire::codec::{Bincode, Codec, CodecFault, stored_format};
-use tellwire::entity::{StoredRole, VerifyFault};
+use tellwire::codec::{Bincode, Codec, CodecFault, CodecRegistry, stored_format};
+use tellwire::entity::{StoredRole, Verdict, VerifyFault};
 use tellwire::node::Context;
 use tellwire::testkit::Network;
 
@@ -12,7 +12,7 @@ use super::builds::{
     Base, Build, EvolvingVariant, InsertedVariant, Reordered, build, order, order_with,
 };
 use super::fixtures::{Backend, WAIT};
-use super::host::{Command, Host, KEY, run, verify};
+use super::host::{Command, Host, KEY, KIND, run, verify};
 use super::storage::layouts;
 
 /// Bincode without layouts, which writes the formats of earlier releases.
@@ -66,6 +66,10 @@ async fn verify_counts_values_and_prints_an_earlier_that_reads_them_after_a_chan
         assert_eq!(Vec::from_iter(&count.earlier), [EARLIER]);
     }
     assert!(report.to_string().contains(&format!("earlier = \"{EARLIER}\"")), "{report}");
+    assert!(report.is_ok() && report.unchecked() == 2, "{report}");
+    let registry = CodecRegistry::from_tables(&[Base::table()]).unwrap();
+    let untyped = store.verify_with(KIND, |_, _, _| Verdict::Decoded).registry(registry);
+    assert_eq!(untyped.await.unwrap(), report);
 
     let report = verify::<Changed>(&store).await;
     assert!(report.is_ok() && report.types.iter().all(|count| count.without_layout == 0));

@@ -48,14 +48,18 @@ pub struct TypeCount {
     /// The replies skipped for lack of an [`outcome`](super::VerifyBuilder::outcome) type, or the
     /// rows skipped for lack of their [`collection`](super::VerifyBuilder::collection).
     pub unchecked: u64,
-    /// The decoded values that were stored without a layout, and that no `earlier` describes.
+    /// The decoded values that were stored without a layout, and that no `earlier` describes. They
+    /// are read by position, so a change of their type may have gone unnoticed.
     pub without_layout: u64,
     /// This build's formats of the types of those values. Before changing such a type, add its
-    /// format to its registration as `earlier`.
+    /// format to its registration as `earlier`. A format is right only if the type has not changed
+    /// since the values were written.
     pub earlier: BTreeSet<String>,
     /// The paths of up to 100 fields that the states have, but that this build does not know. The
     /// next commit of a state deletes them.
     pub dropped_fields: BTreeSet<String>,
+    /// Up to 100 assumptions with which the values were decoded, such as that a field was renamed.
+    pub guesses: BTreeSet<String>,
 }
 
 /// A stored value that this build cannot decode or index.
@@ -134,6 +138,14 @@ impl VerifyReport {
     pub fn failed(&self) -> u64 {
         self.types.iter().map(|count| count.failed).sum()
     }
+
+    /// Returns the number of values that this build may misread, although they have not failed:
+    /// those that were [skipped](TypeCount::unchecked), and those that were decoded
+    /// [without a layout](TypeCount::without_layout).
+    #[must_use]
+    pub fn unchecked(&self) -> u64 {
+        self.types.iter().map(|count| count.unchecked + count.without_layout).sum()
+    }
 }
 
 impl fmt::Display for VerifyReport {
@@ -146,6 +158,9 @@ impl fmt::Display for VerifyReport {
             self.decoded(),
             self.failed()
         )?;
+        if self.unchecked() > 0 {
+            write!(f, ", {} unchecked", self.unchecked())?;
+        }
         if let Some(others) = &self.other_kinds {
             f.write_str("\n  nothing is stored for this kind; the store has ")?;
             f.write_str(if others.is_empty() { "no entities" } else { "the kinds" })?;
@@ -175,10 +190,13 @@ impl fmt::Display for TypeCount {
             let count = self.without_layout;
             write!(
                 f,
-                "\n    {count} without a layout; before changing the type, register it with:"
+                "\n    {count} unchecked, because they have no layout; before changing the type, \
+                 register it with the following, which is right only if the type is \
+                 unchanged since they were written:"
             )?;
             self.earlier.iter().try_for_each(|it| write!(f, "\n      earlier = \"{it}\""))?;
         }
+        self.guesses.iter().try_for_each(|guess| write!(f, "\n    guess: {}", OneLine(guess)))?;
         if !self.dropped_fields.is_empty() {
             f.write_str("\n    unknown fields, which the next commit deletes:")?;
             self.dropped_fields.iter().try_for_each(|path| write!(f, " `{}`", OneLine(path)))?;

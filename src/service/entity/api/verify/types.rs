@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::slice;
 
 use super::report::{StoredRole, VerifyFault};
+use crate::codec::format::without_exact;
 use crate::codec::{CodecRegistry, DecodeError, RemoteMessage};
 use crate::format::{self, LocalTypes, Usage};
 use crate::service::entity::pdu::rows::IdType;
@@ -67,6 +68,20 @@ pub(super) struct Remarks {
     pub(super) undescribed: Vec<String>,
     /// The unknown fields that the next commit of a state deletes.
     pub(super) dropped: BTreeSet<String>,
+    /// What the reader has assumed without knowing it.
+    pub(super) guesses: Vec<String>,
+}
+
+impl Remarks {
+    /// Returns the remarks that follow from the format alone.
+    fn of(local: LocalTypes<'_>, role: StoredRole, format: &str) -> Self {
+        let undescribed = local.undescribed(format);
+        Self {
+            undescribed: undescribed.iter().map(|own| without_exact(own).into_owned()).collect(),
+            dropped: BTreeSet::new(),
+            guesses: local.guesses(format, usage(role)),
+        }
+    }
 }
 
 impl Types {
@@ -179,14 +194,17 @@ pub(super) fn check_untyped(
     bytes: &[u8],
     check: impl FnOnce(&str, &[u8]) -> Verdict,
 ) -> Option<Result<Remarks, Problem>> {
-    let usage = if is_written_back(role) { Usage::State } else { Usage::Stored };
-    match format::to_local(usage, registry, format, bytes) {
+    match format::to_local(usage(role), registry, format, bytes) {
         Ok(bytes) => {
             let result = check(format::wire_name(format), &bytes).into_result()?;
-            Some(result.map(|()| Remarks::default()))
+            Some(result.map(|()| Remarks::of(LocalTypes::registered(registry), role, format)))
         }
         Err(error) => Some(Err(error.into())),
     }
+}
+
+fn usage(role: StoredRole) -> Usage {
+    if is_written_back(role) { Usage::State } else { Usage::Stored }
 }
 
 fn is_written_back(role: StoredRole) -> bool {
@@ -216,7 +234,7 @@ pub(super) fn decode<M: RemoteMessage>(
         error => Problem::from(error),
     })?;
     let local = LocalTypes { registry, own: &[format::descriptor::<M>()] };
-    let undescribed =
-        if format::is_own::<M>(format) { Vec::new() } else { local.undescribed(format) };
-    Ok((Box::new(value), Remarks { undescribed, dropped }))
+    let is_own = format::is_own::<M>(format);
+    let remarks = if is_own { Remarks::default() } else { Remarks::of(local, role, format) };
+    Ok((Box::new(value), Remarks { dropped, ..remarks }))
 }
