@@ -63,6 +63,8 @@ struct FrameContent<'a> {
     message: RecordedMessage,
     /// The correlation number, if the frame is an ask or the response to an ask.
     ask: Option<u64>,
+    /// The wire name as the header has it.
+    name: Option<TextRef<'a>>,
     payload: &'a [u8],
 }
 
@@ -190,7 +192,7 @@ impl Recorder {
         if self.state.lock().is_duplicate_failure(&frame) {
             return;
         }
-        let Some(FrameContent { mut message, ask, payload }) =
+        let Some(FrameContent { mut message, ask, name, payload }) =
             FrameContent::from_frame(frame, tapped.resolve_text)
         else {
             return;
@@ -200,6 +202,7 @@ impl Recorder {
         }
         message.way = if tapped.is_outbound { Direction::Sent } else { Direction::Received };
         let has_payload = has_payload && message.kind != MessageKind::Failure;
+        message.format = name.filter(|_| has_payload).and_then(tapped.resolve_format);
         self.add(message, payload, has_payload);
     }
 
@@ -211,6 +214,7 @@ impl Recorder {
         let bytes = MESSAGE_OVERHEAD_BYTES
             + message.text.as_ref().or(message.hex.as_ref()).map_or(0, String::len);
         let bytes = bytes + message.entity.as_ref().map_or(0, String::len);
+        let bytes = bytes + message.format.as_ref().map_or(0, String::len);
         self.messages.add(bytes, |_| message);
     }
 }
@@ -256,34 +260,34 @@ impl<'a> FrameContent<'a> {
             TextRef::Id(id) => text(id),
         };
         let mut message = RecordedMessage::default();
-        let (ask, payload) = match frame {
+        let (ask, name, payload) = match frame {
             ClusterFrame::Tell(header, payload) => {
                 message.kind = header.correlation.map_or(MessageKind::Tell, |_| MessageKind::Ask);
                 message.target = text(header.target);
                 message.entity = crate::frame::key(header.extensions).map(str::to_owned);
                 message.sender = header.sender.and_then(text);
                 message.wire_name = text(header.manifest);
-                (header.correlation, payload)
+                (header.correlation, Some(header.manifest), payload)
             }
             ClusterFrame::Reply(header, payload) => {
                 message.kind = MessageKind::Reply;
                 message.wire_name = text(header.manifest);
-                (Some(header.correlation), payload)
+                (Some(header.correlation), Some(header.manifest), payload)
             }
             ClusterFrame::Failure(failure) => {
                 message.kind = MessageKind::Failure;
                 message.text = Some(failure.text.to_owned());
-                (Some(failure.correlation), failure.text.as_bytes())
+                (Some(failure.correlation), None, failure.text.as_bytes())
             }
             ClusterFrame::Control(ControlPdu::AskFailed { correlation, reason }) => {
                 message.kind = MessageKind::Failure;
                 message.text = Some(reason.to_string());
-                (Some(correlation), &[][..])
+                (Some(correlation), None, &[][..])
             }
             _ => return None,
         };
         message.ask = ask.map(|ask| format!("{ask:016x}"));
-        Some(Self { message, ask, payload })
+        Some(Self { message, ask, name, payload })
     }
 }
 

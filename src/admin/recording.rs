@@ -48,6 +48,10 @@ pub struct RecordedMessage {
     /// The wire name of the message, such as `json:shop.v1.AddItem`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wire_name: Option<String>,
+    /// The wire name followed by the sender's schema hashes and layouts, if the sender has
+    /// announced them and the recording includes payloads.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub format: Option<String>,
     /// The size of the payload, in bytes.
     pub size: u64,
     /// For a gap, the number of missing messages.
@@ -136,11 +140,11 @@ impl RecordedMessage {
         Self { kind: MessageKind::Gap, missed: Some(missed), ..Self::default() }
     }
 
-    /// Removes the payload and the entity key. A failure of size 0 keeps its text, because the text
-    /// comes from the node and not from an actor.
+    /// Removes the payload, its format and the entity key. A failure of size 0 keeps its text,
+    /// because the text comes from the node and not from an actor.
     pub(super) fn strip_payload(&mut self) {
         if self.kind != MessageKind::Failure || self.size > 0 {
-            (self.text, self.hex, self.entity) = (None, None, None);
+            (self.text, self.hex, self.entity, self.format) = (None, None, None, None);
         }
     }
 

@@ -26,6 +26,11 @@ impl Description {
         Self { format: format.into(), plan: OnceLock::new(), interned: OnceLock::new() }
     }
 
+    #[cfg(feature = "admin")]
+    pub(crate) fn format(&self) -> &str {
+        &self.format
+    }
+
     /// Returns the format in the form in which it can be announced to a third node.
     pub(crate) fn interned(&self, supplier: Supplier) -> Option<&'static Interned> {
         *self.interned.get_or_init(|| Interned::new(&self.format, supplier))

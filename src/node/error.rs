@@ -127,6 +127,13 @@ pub enum TellError {
     /// This node has stopped. Do not retry.
     #[error("this node has stopped")]
     Stopped,
+    /// There is no room to tell the peer how the message was written, so the peer could misread it.
+    /// Types that were sent to this peer before are not affected. Do not retry.
+    #[error(
+        "the layout of the message cannot be announced, because the layouts for this peer have \
+         reached their limit (2 MiB, or 1 MiB for forwarded messages); use fewer or smaller types"
+    )]
+    TooManyFormats,
 }
 
 impl TellError {
@@ -142,6 +149,7 @@ impl TellError {
             | Self::OtherFormats { .. }
             | Self::WireName { .. }
             | Self::TooManyNames { .. }
+            | Self::TooManyFormats
             | Self::Stopped => Reason::NoReply,
         }
     }

@@ -460,6 +460,7 @@ impl Node {
         peer.outbox.offer_gossip(pdu).map_err(|error| match error {
             outbox::OfferError::Full
             | outbox::OfferError::Unframeable
+            | outbox::OfferError::TooManyFormats
             | outbox::OfferError::TooLarge { .. } => GossipError::Full,
             outbox::OfferError::Closed => GossipError::Resolve(ResolveError::Stopped),
         })

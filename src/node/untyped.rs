@@ -10,17 +10,19 @@ use tokio::sync::oneshot;
 #[cfg(feature = "entities")]
 use crate::codec::RemoteMessage;
 use crate::event::Reason;
+use crate::format;
 #[cfg(feature = "entities")]
-use crate::format::{self, Descriptor, Supplier};
+use crate::format::{Descriptor, Supplier};
 use crate::node::ask::Answer;
 use crate::node::error::{AskError, TellError};
 #[cfg(feature = "entities")]
 use crate::node::mailbox::route::Original;
 use crate::node::outbox::{AskHeader, WireName};
+use crate::node::peer::Peer;
 use crate::node::peer::encode::SendFailure;
 #[cfg(feature = "entities")]
 use crate::node::peer::encode::encode_within;
-use crate::node::peer::wire_names::resolve_name;
+use crate::node::peer::wire_names::{resolve_format, resolve_name};
 use crate::node::remote_ref::RemoteRef;
 
 /// An encoded message with its wire name.
@@ -98,10 +100,39 @@ impl RemoteRef {
         payload: &[u8],
         wait: Duration,
     ) -> Result<Encoded, AskError> {
+        self.ask_untyped(resolve_name, wire_name, payload, wait).await
+    }
+
+    /// Like [`tell_encoded`](Self::tell_encoded), for a recorded message with its writer's format.
+    #[doc(hidden)]
+    pub fn tell_in_format(&self, format: &str, payload: &[u8]) -> Result<(), TellError> {
+        let name = resolve_format(self.peer(), format)?;
+        Ok(self.offer_untyped(self.sender(), name, payload, None, false)?)
+    }
+
+    /// Like [`ask_encoded`](Self::ask_encoded), for a recorded message with its writer's format.
+    #[doc(hidden)]
+    pub async fn ask_in_format(
+        &self,
+        format: &str,
+        payload: &[u8],
+        wait: Duration,
+    ) -> Result<Encoded, AskError> {
+        self.ask_untyped(resolve_format, format, payload, wait).await
+    }
+
+    async fn ask_untyped(
+        &self,
+        resolve: fn(&Peer, &str) -> Result<WireName, TellError>,
+        format: &str,
+        payload: &[u8],
+        wait: Duration,
+    ) -> Result<Encoded, AskError> {
         if self.is_calling_actor() {
             return Err(AskError::SelfAsk);
         }
-        let name = resolve_name(self.peer(), wire_name)?;
+        let name = resolve(self.peer(), format)?;
+        let wire_name = format::wire_name(format);
         let (done, answer) = oneshot::channel();
         let done = Mutex::new(Some(done));
         let completion = move |answer: Answer<'_>| {
@@ -157,12 +188,16 @@ impl RemoteRef {
         Ok(Encoded { wire_name, payload })
     }
 
-    /// Returns the name under which a message can be forwarded as its sender has encoded it.
+    /// Returns the name under which a message can be forwarded as its sender has encoded it, or
+    /// `None` if the peer could not read that encoding.
     #[cfg(feature = "entities")]
-    pub(crate) fn name_of(&self, original: &Original) -> Option<WireName> {
-        let name = self.peer().name_of(original.description.interned(Supplier::Anyone)?)?;
-        let Descriptor { codec, manifest, .. } = *name.descriptor;
-        self.peer().negotiation.check(codec, manifest).is_ok().then_some(name)
+    pub(crate) fn name_of(&self, original: &Original) -> Result<Option<WireName>, TellError> {
+        let interned = original.description.interned(Supplier::Anyone);
+        let check = |it: &Descriptor| self.peer().negotiation.check(it.codec, it.manifest);
+        if interned.is_some_and(|format| check(&format.descriptor).is_err()) {
+            return Ok(None);
+        }
+        self.peer().name_of(interned)
     }
 
     /// Forwards a tell under a name from [`name_of`](Self::name_of).

@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tellwire::Node;
+use tellwire::admin::Admin;
 use tellwire::codec::schema::{Change, SchemaTable};
 use tellwire::codec::{Bincode, CodecEntry, CodecRegistry, RemoteMessage};
+use tellwire::diagnostic::Code;
 use tellwire::event::Reason;
 use tellwire::node::{
-    AskError, Context, DeliverError, InboundTell, Observed, RemoteMessageSink, TellError,
+    AskError, Context, DeliverError, InboundTell, Observed, Peers, RemoteMessageSink, TellError,
 };
 use tellwire::testkit::Network;
 use tellwire::wire::DICTIONARY_ENTRIES;
@@ -501,4 +503,99 @@ async fn layout_above_the_message_limit_works_for_equal_builds_and_refuses_for_o
         source(&nodes[2]).ask_stream::<_, wide_swapped::Order>(&(), WAIT).await.unwrap();
     assert!(other.next().await.unwrap().is_err());
     assert!(nodes[2].state::<wide_swapped::Order>("orders").get("wide").is_err());
+}
+
+/// Adds 1,629 bytes to a layout, in which each `€` takes 9 bytes.
+#[derive(Default, Serialize, Deserialize)]
+struct Long<T> {
+    #[serde(rename = "€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€\
+        €€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€\
+        €€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€")]
+    inner: T,
+}
+
+type Long3<T> = Long<Long<Long<T>>>;
+type Long9<T> = Long3<Long3<Long3<T>>>;
+
+/// A message with a layout of 29 KiB. Each `N` is announced separately.
+#[derive(Default, Serialize, Deserialize)]
+struct Filler<const N: usize>(Long9<Long9<u8>>);
+
+impl<const N: usize> RemoteMessage for Filler<N> {
+    const MANIFEST: &'static str = "links.v1.Filler";
+    type Codec = Bincode;
+}
+
+#[derive(Serialize, Deserialize)]
+struct Listed(Long9<Long9<u8>>);
+
+#[derive(Default, Serialize, Deserialize)]
+struct Oversized(Long9<Long9<Long3<u8>>>);
+
+tellwire::remote_messages! {
+    table LONG, codec = Bincode;
+    "links.v1.Filler" => Listed,
+    "links.v1.Oversized" => Oversized,
+}
+
+/// Announces more than 1 MiB of formats on a link.
+fn fill_link(from: &Node, to: &Node) {
+    let nobody = from.resolve(to.path("/user/nobody").unwrap()).unwrap();
+    macro_rules! tell {
+        ($($number:literal)*) => { $(nobody.tell(&Filler::<$number>::default()).unwrap();)* };
+    }
+    tell!(0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17);
+    tell!(18 19 20 21 22 23 24 25 26 27 28 29 30 31 32 33 34 35);
+}
+
+#[tokio::test(start_paused = true)]
+async fn gateway_past_its_limit_refuses_instead_of_dropping_fields() {
+    // The link to the owner carries the message, and the link to the caller carries the reply.
+    for (full_link, is_handled) in [(0, false), (2, true)] {
+        let network = Network::builder(3).seeds([0]).each(|index, builder| {
+            builder.codecs([extended::TABLE, old::TABLE, extended::TABLE][index]).codecs(LONG)
+        });
+        let network = network.start().await.unwrap();
+        let nodes = network.nodes();
+        let (sender, mut notes) = mpsc::unbounded_channel();
+        let new_handler = move |(): &mut (), order: extended::Order, cx: &mut Context| {
+            sender.send(order.note.clone()).unwrap();
+            std::future::ready(cx.reply(&vec![order]))
+        };
+        let old_handler = async |(): &mut (), _: old::Order, cx: &mut Context| {
+            cx.reply(&Vec::<old::Order>::new())
+        };
+        nodes[0].entities_with("order", (), new_handler).start().unwrap();
+        nodes[1].entities_with("order", (), old_handler).start().unwrap();
+        sleep(WAIT).await;
+        let ask = async |key: usize| {
+            let order = nodes[2].entity("order", &key.to_string()).via(&nodes[1].address());
+            order.ask::<_, Vec<extended::Order>>(&extended("gift"), WAIT).await
+        };
+        fill_link(&nodes[1], &nodes[full_link]);
+
+        let mut refused = 0;
+        for key in 0..20 {
+            match ask(key).await {
+                Ok(reply) => assert!(reply.is_empty(), "the gateway itself owns the key"),
+                Err(_) => refused += 1,
+            }
+        }
+        assert!(refused > 0);
+        assert_eq!(notes.try_recv().ok().as_deref(), is_handled.then_some("gift"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn type_with_an_oversized_layout_is_sent_and_reported() {
+    let network = Network::builder(2).each(|_, builder| builder.codecs(LONG).admin(Peers::Any));
+    let network = network.start().await.unwrap();
+    let nodes = network.nodes();
+    let mut received = collect::<Oversized>(&nodes[1], "/user/long");
+    let actor = nodes[0].resolve(nodes[1].path("/user/long").unwrap()).unwrap();
+    actor.tell(&Oversized::default()).unwrap();
+    received.recv().await.unwrap();
+    let admin = Admin::new(&nodes[1], &nodes[0].address()).unwrap();
+    let diagnostics = admin.diagnostics().await.unwrap();
+    assert_eq!(diagnostics.iter().filter(|it| it.code == Code::MessageUnguarded).count(), 1);
 }

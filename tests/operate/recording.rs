@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use serde_json::Value;
+use tellwire::codec::stored_format;
 use tellwire::node::{Context, Peers};
 use tellwire::settings::Settings;
 use tellwire::{Node, RemoteRef};
@@ -15,7 +16,7 @@ use tokio::process::{Child, ChildStdout, Command};
 
 use crate::command_line::{run_err, run_ok};
 use crate::common::{until, within};
-use crate::{AddItem, Added, tellwire};
+use crate::{AddItem, Added, tellwire, text};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -207,6 +208,32 @@ async fn version_1_recording_is_readable() {
         stdout.contains("tells: 1, 0 of them refused") && stdout.contains("asks:  3, 3 unchanged"),
         "{stdout}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recording_has_the_formats_of_both_directions() {
+    let (recorded, peer, cart) = linked().await;
+    let (_recording, mut lines) = record(&recorded, &peer, &["--payloads", "--json"]).await;
+    cart.ask::<_, Added>(&AddItem { sku: String::new(), count: 1 }, TIMEOUT).await.unwrap();
+    for format in [stored_format::<AddItem>(), stored_format::<Added>()] {
+        let line = within("a message", lines.next_line()).await.unwrap().unwrap();
+        let message: Value = serde_json::from_str(&line).unwrap();
+        assert_eq!(message["format"], format!("{format} !exact"), "{line}");
+    }
+}
+
+/// The recorded build has the fields of `AddItem` in the opposite order.
+#[tokio::test(flavor = "multi_thread")]
+async fn replay_announces_recorded_formats_and_reports_missing_ones() {
+    for (file, has_notice) in [("recording-1-formats.jsonl", false), ("recording-1.jsonl", true)] {
+        let same_state = node(1).await;
+        let address = same_state.address().to_string();
+        let file = format!("tests/golden/{file}");
+        let output = tellwire(&["--node", &address, "replay", &file, "--fast"]).await;
+        let stderr = text(&output.stderr);
+        assert!(output.status.success(), "{}{stderr}", text(&output.stdout));
+        assert_eq!(stderr.contains("without a layout"), has_notice, "{stderr}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

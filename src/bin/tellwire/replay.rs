@@ -7,6 +7,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use tellwire::admin::{Direction, MessageKind, RecordedMessage, RecordingHead};
+use tellwire::codec::MADE;
 use tellwire::node::{AskError, Encoded, TellError};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -14,6 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::comparison::{Comparison, CompletedAsk, target, wire_name};
 use crate::connection::Connection;
 use crate::error::CliError;
+use crate::output::notice;
 use crate::recording_file::RecordingFile;
 
 /// The options of a replay.
@@ -54,6 +56,13 @@ pub(crate) async fn replay(
              standalone node, or pass --again",
             connection.address
         )));
+    }
+    let positional = script.messages.iter().filter(|(message, _)| lacks_layout(message)).count();
+    if positional > 0 {
+        notice(&format!(
+            "messages recorded without a layout: {positional}; the node reads their fields by \
+             position, and may misread a type that has changed"
+        ));
     }
     let mut comparison = Comparison::new(script.omitted, as_json);
     send_all(connection, &script, options.fast, &mut comparison).await?;
@@ -183,7 +192,7 @@ async fn tell(
 ) -> Result<Result<(), TellError>, CliError> {
     let actor = connection.actor(target(message), message.entity.as_deref())?;
     loop {
-        match actor.tell_encoded(wire_name(message), payload) {
+        match actor.tell_in_format(format_of(message), payload) {
             // Without a link, the outbox would never drain.
             Err(TellError::Full) if connection.is_up() => sleep(Duration::from_millis(1)).await,
             result => return Ok(result),
@@ -201,11 +210,11 @@ async fn start_ask(
     payload: &[u8],
 ) -> Result<PendingAsk, CliError> {
     let actor = connection.actor(target(message), message.entity.as_deref())?;
-    let name = wire_name(message).to_owned();
+    let format = format_of(message).to_owned();
     let payload = payload.to_vec();
     let wait = connection.wait;
     let mut pending_ask: PendingAsk =
-        Box::pin(async move { actor.ask_encoded(&name, &payload, wait).await });
+        Box::pin(async move { actor.ask_in_format(&format, &payload, wait).await });
     match poll_fn(|cx| Poll::Ready(pending_ask.as_mut().poll(cx))).await {
         Poll::Ready(result) => Ok(Box::pin(async { result })),
         Poll::Pending => Ok(pending_ask),
@@ -223,6 +232,20 @@ async fn next_completed(asks: &mut JoinSet<CompletedAsk>, limit: usize) -> Optio
 async fn is_live_node(connection: &Connection, header: &RecordingHead) -> bool {
     let report = connection.admin.node().await;
     report.is_ok_and(|report| report.node == header.node || report.members.len() > 1)
+}
+
+/// Returns the format of a message, or only its wire name if no format of that name was recorded.
+fn format_of(message: &RecordedMessage) -> &str {
+    let name = wire_name(message);
+    let format = message.format.as_deref();
+    format.filter(|format| format.split(' ').next() == Some(name)).unwrap_or(name)
+}
+
+/// Returns whether a message has neither field names nor a layout. Built-in types never change.
+fn lacks_layout(message: &RecordedMessage) -> bool {
+    let can_change = |name: &str| name.starts_with(MADE) || !name.starts_with("tellwire.v");
+    wire_name(message).strip_prefix("bincode:").is_some_and(can_change)
+        && !format_of(message).contains('~')
 }
 
 /// Returns whether a message can be replayed. Messages between the nodes' built-in services cannot.

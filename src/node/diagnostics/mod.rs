@@ -6,6 +6,7 @@
 mod guesses;
 mod handshake;
 mod registry;
+mod unguarded;
 mod unreadable;
 
 pub(crate) use self::handshake::{Caller, HandshakeFailure};

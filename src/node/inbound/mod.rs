@@ -173,10 +173,14 @@ impl Dispatcher {
             #[cfg(feature = "admin")]
             if is_tapped {
                 let text = |id| Some(self.from.dictionary.get(id).ok()?.to_owned());
+                let format = |name: crate::wire::TextRef<'_>| {
+                    Some(self.from.descriptions.get(name)?.format().to_owned())
+                };
                 peer.tap.capture(CapturedFrame {
                     is_outbound: false,
                     frame: raw,
                     resolve_text: &text,
+                    resolve_format: &format,
                 });
             }
             if let Some(pause) = self.dispatch_frame(raw)? {

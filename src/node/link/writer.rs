@@ -92,7 +92,11 @@ impl<'a> Writer<'a> {
                 // reading.
                 return End::Closed;
             }
+            let defined = self.defined;
             self.fill_batch();
+            if self.defined != defined {
+                self.check_new_types();
+            }
             if self.batch.is_empty() {
                 if !self.wait_for_work(closed.as_mut()).await {
                     return End::Closed;
@@ -126,6 +130,14 @@ impl<'a> Writer<'a> {
         }
     }
 
+    /// Reports the types without a layout among those that the link has just defined.
+    #[cold]
+    fn check_new_types(&self) {
+        for local in self.context.peer.outbox.take_untraceable() {
+            self.context.core.diagnostics().report_untraceable(&local);
+        }
+    }
+
     /// Waits until there may be frames to write, then yields to tasks that are about to send more.
     /// Returns `false` if the link is closing.
     async fn wait_for_work(&mut self, closed: impl Future<Output = ()>) -> bool {
@@ -151,8 +163,9 @@ impl<'a> Writer<'a> {
         #[cfg(feature = "admin")]
         if context.peer.tap.is_attached() {
             let text = |id| context.peer.outbox.text(id);
+            let format = |name: crate::wire::TextRef<'_>| context.peer.outbox.format(name);
             for bytes in &batch.pieces() {
-                context.peer.tap.capture_written(bytes, &text);
+                context.peer.tap.capture_written(bytes, &text, &format);
             }
         }
         match bulk {

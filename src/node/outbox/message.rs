@@ -192,7 +192,7 @@ impl Message for Outgoing<'_> {
         let target = names.intern_cached(self.target, self.target_id);
         let sender = self.sender.map(|text| text_ref(text, names.definitions.intern(text)));
         let mut literal = String::new();
-        let manifest = names.manifest(self.manifest, &mut literal);
+        let manifest = names.manifest(self.manifest, &mut literal)?;
         let deadline = self.ask.map(|ask| frame::deadline_record(ask.timeout));
         let mut records = Vec::new();
         let constrains_reply =
@@ -273,7 +273,7 @@ impl Message for OutgoingReply<'_> {
     fn header(&self, names: &mut NameTable, out: &mut Vec<u8>) -> Result<(), OfferError> {
         let mut literal = String::new();
         let manifest = match self.manifest {
-            ReplyName::Local(name) => names.manifest(name, &mut literal),
+            ReplyName::Local(name) => names.manifest(name, &mut literal)?,
             ReplyName::Relayed(text) => TextRef::Literal(text),
         };
         let header = wire::ReplyHeader::new(self.correlation, manifest);
@@ -290,7 +290,10 @@ pub(super) struct NameTable {
     pub(super) omits_descriptions: bool,
     /// The node's types, in whose layouts untyped code receives and sends its messages.
     pub(super) registry: Option<CodecRegistry>,
-    manifests: HashMap<(TypeId, u16), Name, BuildHasherDefault<IdHasher>>,
+    /// The names by type and encoding, or `None` if the format has found no room.
+    manifests: HashMap<(TypeId, u16), Option<Name>, BuildHasherDefault<IdHasher>>,
+    /// The named types whose tracing has failed, until a link reports them.
+    pub(super) untraceable: Vec<Descriptor>,
     /// A cache of the most recent lookup in `manifests`, because consecutive messages often have
     /// the same type.
     last: Option<((TypeId, u16), TextId)>,
@@ -319,7 +322,13 @@ impl NameTable {
 
     /// Returns whether the peer will learn the format of the messages with this name.
     pub(super) fn describes(&mut self, name: WireName) -> bool {
-        self.name(name).is_described
+        self.name(name).is_some()
+    }
+
+    /// Returns the format that belongs to a wire name in a header.
+    #[cfg(feature = "admin")]
+    pub(super) fn format(&self, name: TextRef<'_>) -> Option<&str> {
+        self.descriptions.format(name)
     }
 
     /// Resolves a dictionary id or a literal to its text.
@@ -334,7 +343,7 @@ impl NameTable {
 
     /// Records that a manifest belongs to a built-in service.
     pub(super) fn mark_service_manifest(&mut self, name: WireName) {
-        if let TextRef::Id(id) = self.find_manifest(name, &mut String::new()) {
+        if let Ok(TextRef::Id(id)) = self.find_manifest(name, &mut String::new()) {
             self.service_manifests
                 .extend(Some(id).filter(|id| !self.service_manifests.contains(id)));
         }
@@ -363,9 +372,13 @@ impl NameTable {
     }
 
     #[inline]
-    fn manifest<'a>(&mut self, name: WireName, literal: &'a mut String) -> TextRef<'a> {
+    fn manifest<'a>(
+        &mut self,
+        name: WireName,
+        literal: &'a mut String,
+    ) -> Result<TextRef<'a>, OfferError> {
         match self.last_manifest(name) {
-            Some(id) => TextRef::Id(id),
+            Some(id) => Ok(TextRef::Id(id)),
             None => self.find_manifest(name, literal),
         }
     }
@@ -376,26 +389,34 @@ impl NameTable {
         self.last.filter(|(last, _)| *last == (name.type_id, name.form)).map(|(_, id)| id)
     }
 
-    fn find_manifest<'a>(&mut self, name: WireName, literal: &'a mut String) -> TextRef<'a> {
-        let id = self.name(name).id;
+    fn find_manifest<'a>(
+        &mut self,
+        name: WireName,
+        literal: &'a mut String,
+    ) -> Result<TextRef<'a>, OfferError> {
+        let id = self.name(name).ok_or(OfferError::TooManyFormats)?.id;
         match id {
             Some(id) => self.last = Some(((name.type_id, name.form), id)),
             None => *literal = format!("{}:{}", name.descriptor.codec, name.descriptor.manifest),
         }
-        text_ref(literal, id)
+        Ok(text_ref(literal, id))
     }
 
-    fn name(&mut self, name: WireName) -> Name {
-        let Self { definitions, descriptions, registry, manifests, .. } = self;
+    fn name(&mut self, name: WireName) -> Option<Name> {
+        let Self { definitions, descriptions, registry, manifests, untraceable, .. } = self;
         *manifests.entry((name.type_id, name.form)).or_insert_with(|| {
             let is_foreign = name.type_id == TypeId::of::<Interned>();
             if let Some(interned) = is_foreign.then(|| Interned::get(name.form)).flatten() {
-                return descriptions.add_foreign(definitions, interned.format);
+                let Descriptor { codec, manifest, .. } = interned.descriptor;
+                let entry = registry.as_ref().and_then(|it| it.find_parts(codec, manifest));
+                return descriptions.add_foreign(definitions, interned.format, entry.is_some());
             }
             let registry = registry.as_ref().filter(|_| name.type_id == TypeId::of::<Untyped>());
             let Descriptor { codec, manifest, .. } = name.descriptor;
             let registered = registry.and_then(|registry| registry.find_parts(codec, manifest));
             let descriptor = registered.map_or(name.descriptor, CodecEntry::descriptor);
+            let types = [*descriptor].into_iter().chain(descriptor.part_descriptors());
+            untraceable.extend(types.filter(Descriptor::is_untraceable));
             descriptions.add_own(definitions, &descriptor.format())
         })
     }

@@ -52,7 +52,7 @@ use crate::association::LinkId;
 use crate::association::control::{ControlPdu, Grant, Standing};
 use crate::codec::{CodecRegistry, may_support_layouts};
 use crate::event::Reason;
-use crate::format::Interned;
+use crate::format::{Descriptor, Interned};
 use crate::node::outbox::acks::{LaneCounts, LossAccounting, Position};
 use crate::node::schedule::cork::Cork;
 use crate::settings::OutboxSettings;
@@ -83,6 +83,8 @@ pub(crate) enum OfferError {
     Unframeable,
     /// The message exceeds the peer's maximum size of `limit` bytes.
     TooLarge { limit: usize },
+    /// There is no room to announce the message's format.
+    TooManyFormats,
 }
 
 /// Whether a link is the first link to the peer's current incarnation.
@@ -243,6 +245,17 @@ impl Outbox {
     /// if there is no room to announce the format.
     pub(crate) fn name_of(&self, format: &'static Interned) -> Option<WireName> {
         Some(format.into()).filter(|name| self.inner.lock().names.describes(*name))
+    }
+
+    /// Returns the types that were first offered since the last call, and whose tracing has failed.
+    pub(crate) fn take_untraceable(&self) -> Vec<Descriptor> {
+        std::mem::take(&mut self.inner.lock().names.untraceable)
+    }
+
+    /// Returns the format that belongs to a wire name in a written header.
+    #[cfg(feature = "admin")]
+    pub(crate) fn format(&self, name: wire::TextRef<'_>) -> Option<String> {
+        self.inner.lock().names.format(name).map(str::to_owned)
     }
 
     /// Moves the next frames into `batch` for delivery on this node, where definitions are looked

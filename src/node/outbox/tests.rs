@@ -5,7 +5,6 @@ use std::sync::atomic::AtomicU16;
 
 use super::*;
 use crate::association::control::Amount;
-use crate::format::Descriptor;
 use crate::settings::Settings;
 use crate::trace::Trace;
 
@@ -557,4 +556,54 @@ fn form_exceeding_peer_size_limit_is_removed() {
     outbox.decide(|form| form.name.descriptor.manifest == "second");
     assert_eq!(discard_manifests(&outbox), ["c:first"]);
     assert_eq!(offer_forms(&outbox, &[60_000]), Err(OfferError::TooLarge { limit: 50_000 }));
+}
+
+/// Adds 1,629 bytes to a layout, in which each `€` takes 9 bytes.
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+struct Long<T> {
+    #[serde(rename = "€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€\
+        €€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€\
+        €€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€€")]
+    inner: T,
+}
+
+type Long3<T> = Long<Long<Long<T>>>;
+type Long9<T> = Long3<Long3<Long3<T>>>;
+
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Wide(Long9<Long9<u8>>);
+
+impl crate::codec::RemoteMessage for Wide {
+    const MANIFEST: &'static str = "outbox.v1.Wide";
+    type Codec = crate::codec::Bincode;
+}
+
+#[test]
+fn formats_beyond_the_budget_lose_their_texts_and_are_then_refused() {
+    let outbox = outbox();
+    let descriptor = &*Box::leak(Box::new(Descriptor::of::<Wide>()));
+    let offer = |form| {
+        let name = WireName { type_id: TypeId::of::<Wide>(), form, descriptor };
+        let manifest = ReplyName::Local(name);
+        outbox.offer(&OutgoingReply { correlation: 1, manifest, payload: &[0] })
+    };
+    let sent = (0..1_500).take_while(|form| offer(*form).is_ok()).count();
+    assert_eq!(offer(1_500), Err(OfferError::TooManyFormats));
+    assert!(offer(0).is_ok());
+
+    let mut frames = Vec::new();
+    outbox.inner.lock().names.define(&mut 0, &mut frames);
+    let mut described = Vec::new();
+    let mut rest = &frames[..];
+    while let Some((raw, after)) = wire::split_frame(rest) {
+        if raw.kind == wire::FrameKind::DESCRIBE {
+            described.push(frame::Describe::parse(raw.body).unwrap());
+        }
+        rest = after;
+    }
+    assert_eq!(described.len(), sent);
+    let short = described.iter().filter(|describe| describe.format.contains("= ")).count();
+    assert!(short > 700 && short < sent, "{short} of {sent}");
+    let cost: usize = described.iter().map(frame::Describe::cost).sum();
+    assert!(cost <= frame::Describe::MAX_TOTAL_COST);
 }

@@ -83,6 +83,7 @@ impl SendFailure {
             OfferError::Full => Self::Full,
             OfferError::Closed => Self::other(TellError::Stopped),
             OfferError::TooLarge { limit } => Self::other(TellError::TooLarge { size, limit }),
+            OfferError::TooManyFormats => Self::other(TellError::TooManyFormats),
             // Valid names always fit in a frame, so the payload must have overflowed the `u32`
             // length.
             OfferError::Unframeable => {

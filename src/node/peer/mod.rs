@@ -36,6 +36,7 @@ use crate::format::Interned;
 use crate::frame::{self, ClusterFrame};
 use crate::node::ask::Asks;
 use crate::node::clock::now;
+use crate::node::error::TellError;
 use crate::node::observers::log_invalid_own_frame;
 use crate::node::outbox::acks::Position;
 use crate::node::outbox::{IsFirstLink, OfferError, Outbox, OutgoingReply, ReplyName, WireName};
@@ -449,10 +450,21 @@ impl Peer {
     }
 
     /// Returns the name under which messages of another build's format can be forwarded, or `None`
-    /// if the peer would not learn the format.
-    pub(crate) fn name_of(&self, format: &'static Interned) -> Option<WireName> {
-        let is_supported = self.negotiation.supports_layouts() != Some(false);
-        is_supported.then(|| self.outbox.name_of(format))?
+    /// if the peer has no use for the format. Fails if the format has found no room, either among
+    /// the interned formats or on the link.
+    pub(crate) fn name_of(
+        &self,
+        format: Option<&'static Interned>,
+    ) -> Result<Option<WireName>, TellError> {
+        if self.negotiation.supports_layouts() == Some(false) {
+            return Ok(None);
+        }
+        let name = format.and_then(|format| self.outbox.name_of(format));
+        // This node itself loses nothing by a conversion into its own layout.
+        if name.is_none() && self.inputs.is_some() {
+            return Err(TellError::TooManyFormats);
+        }
+        Ok(name)
     }
 
     /// Queues an encoded reply that is relayed from another node.

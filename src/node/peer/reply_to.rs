@@ -25,13 +25,14 @@ use crate::node::ask::{Answer, Completion, EncodedReply};
 use crate::node::clock::now;
 use crate::node::error::TellError;
 use crate::node::outbox::acks::Position;
-use crate::node::outbox::{OfferError, ReplyName};
+use crate::node::outbox::{OfferError, ReplyName, WireName};
 use crate::node::peer::Peer;
 use crate::node::peer::caller::Caller;
 use crate::node::peer::encode::{SendFailure, encode_reply};
 use crate::node::peer::reply_formats::ReplyFormats;
 #[cfg(feature = "entities")]
 use crate::node::peer::turn::Turn;
+use crate::node::peer::wire_names::intern_name;
 use crate::wire::Failure;
 
 /// A single-use handle for replying to an ask.
@@ -444,17 +445,17 @@ impl ReplyTo {
         }
     }
 
-    /// Sends a reply that another node encoded, with that node's format. A caller that cannot be
-    /// told the format receives the reply in this node's layout.
+    /// Sends a reply that another node encoded, with that node's format. A caller that knows no
+    /// formats receives the reply in this node's layout.
     fn relay(mut self, reply: EncodedReply<'_>) {
         if self.run_callback(Ok(())) {
             return;
         }
         let Caller { peer, correlation, .. } = &self.0.caller;
-        let interned = reply.described.and_then(|it| it.description.interned(Supplier::Member));
-        let relayed = match interned.and_then(|format| peer.name_of(format)) {
-            Some(name) => peer.relay_reply(*correlation, ReplyName::Local(name), reply.payload),
-            None => {
+        let relayed = match relayed_name(peer, &reply) {
+            Err(error) => return self.send_failure(error.reason()),
+            Ok(Some(name)) => peer.relay_reply(*correlation, ReplyName::Local(name), reply.payload),
+            Ok(None) => {
                 let Ok(payload) = reply.local_payload() else {
                     return self.send_failure(Reason::Undecodable);
                 };
@@ -467,6 +468,7 @@ impl ReplyTo {
                 self.send_failure(Reason::TooLarge);
             }
             Err(OfferError::Full) => self.send_failure(Reason::OutboxFull),
+            Err(OfferError::TooManyFormats) => self.send_failure(Reason::NoReply),
             Err(OfferError::Closed) => self.send_failure(Reason::NodeStopped),
         }
     }
@@ -519,6 +521,16 @@ impl ReplyTo {
             *phase = LateReasonPhase::Dropped;
         }
         is_pending
+    }
+}
+
+/// Returns the name that tells the caller's node the format of a relayed reply, if it needs one.
+fn relayed_name(peer: &Peer, reply: &EncodedReply<'_>) -> Result<Option<WireName>, TellError> {
+    let Some(described) = reply.described else { return Ok(None) };
+    match peer.name_of(described.description.interned(Supplier::Member)) {
+        // This node's own format describes the same bytes.
+        Err(_) if described.is_plain(reply.codec) => intern_name(reply.wire_name).map(Some),
+        name => name,
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
-use crate::wire::{self, RawFrame, TextId};
+use crate::wire::{self, RawFrame, TextId, TextRef};
 
 /// The attachment point for a listener. Most associations never have a listener.
 #[derive(Default)]
@@ -23,6 +23,8 @@ pub(crate) struct CapturedFrame<'a> {
     pub(crate) frame: RawFrame<'a>,
     /// Resolves a dictionary id in the frame to its text.
     pub(crate) resolve_text: &'a dyn Fn(TextId) -> Option<String>,
+    /// Returns the format that the sender has announced for the wire name in a header.
+    pub(crate) resolve_format: &'a dyn Fn(TextRef<'_>) -> Option<String>,
 }
 
 /// A recorder of captured frames.
@@ -55,9 +57,10 @@ impl Tap {
         &self,
         mut bytes: &[u8],
         resolve_text: &dyn Fn(TextId) -> Option<String>,
+        resolve_format: &dyn Fn(TextRef<'_>) -> Option<String>,
     ) {
         while let Some((frame, rest)) = wire::split_frame(bytes) {
-            self.capture(CapturedFrame { is_outbound: true, frame, resolve_text });
+            self.capture(CapturedFrame { is_outbound: true, frame, resolve_text, resolve_format });
             bytes = rest;
         }
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 
 use crate::codec::{is_wire_name, spelled};
-use crate::format::Descriptor;
+use crate::format::{self, Descriptor, Interned, Supplier};
 use crate::node::error::TellError;
 use crate::node::outbox::{Untyped, WireName};
 use crate::node::peer::Peer;
@@ -24,6 +24,16 @@ pub(crate) fn resolve_name(peer: &Peer, wire_name: &str) -> Result<WireName, Tel
     let name = intern_name(wire_name)?;
     peer.negotiation.check(name.descriptor.codec, name.descriptor.manifest)?;
     Ok(name)
+}
+
+/// Like `resolve_name`, for the whole format in which another build has encoded a message.
+pub(crate) fn resolve_format(peer: &Peer, format: &str) -> Result<WireName, TellError> {
+    let (wire_name, words) = format::split(format);
+    let plain = resolve_name(peer, wire_name)?;
+    if words.is_none() {
+        return Ok(plain);
+    }
+    Ok(peer.name_of(Interned::new(format, Supplier::Member))?.unwrap_or(plain))
 }
 
 /// Like `resolve_name`, but also allows any name in a format in which the peer accepts replies of

@@ -164,7 +164,7 @@ impl Message for Received {
 #[cfg(feature = "entities")]
 impl<M: Message> Message for Forwarded<M> {
     fn tell(&self, to: &RemoteRef, sender: Option<&str>, if_ready: bool) -> Result<(), TellError> {
-        match named(self.original.as_deref(), to) {
+        match named(self.original.as_deref(), to)? {
             Some(original) => to.tell_original(sender, original, if_ready),
             None => self.message.tell(to, sender, if_ready),
         }
@@ -175,7 +175,7 @@ impl<M: Message> Message for Forwarded<M> {
         let Some(original) = self.original.clone() else { return Ok(buffered) };
         let size = buffered.size + original.payload.len();
         let sender = sender.map(str::to_owned);
-        let tell = move |to: &RemoteRef| match named(Some(&original), to) {
+        let tell = move |to: &RemoteRef| match named(Some(&original), to)? {
             Some(original) => to.tell_original(sender.as_deref(), original, false),
             None => (buffered.tell)(to),
         };
@@ -183,7 +183,7 @@ impl<M: Message> Message for Forwarded<M> {
     }
 
     fn relay(&self, to: &RemoteRef, sender: &str, reply_to: ReplyTo) -> Result<(), AskError> {
-        match named(self.original.as_deref(), to) {
+        match named(self.original.as_deref(), to)? {
             Some(original) => to.relay_original(sender, original, reply_to),
             None => self.message.relay(to, sender, reply_to),
         }
@@ -192,8 +192,12 @@ impl<M: Message> Message for Forwarded<M> {
 
 /// Returns the name and the payload with which the original of a message can be sent to `to`.
 #[cfg(feature = "entities")]
-fn named<'a>(original: Option<&'a Original>, to: &RemoteRef) -> Option<(WireName, &'a [u8])> {
-    original.and_then(|original| Some((to.name_of(original)?, &*original.payload)))
+fn named<'a>(
+    original: Option<&'a Original>,
+    to: &RemoteRef,
+) -> Result<Option<(WireName, &'a [u8])>, TellError> {
+    let Some(original) = original else { return Ok(None) };
+    Ok(to.name_of(original)?.map(|name| (name, &*original.payload)))
 }
 
 impl Askable<Encoded> for Untyped<'_> {

@@ -119,6 +119,12 @@ impl Descriptor {
         self.traceable.filter(|_| cfg!(panic = "unwind") || is_requested)?.trace()
     }
 
+    /// Returns whether tracing the type has failed, for example because its layout is too large.
+    #[must_use]
+    pub fn is_untraceable(&self) -> bool {
+        cfg!(panic = "unwind") && self.traceable.is_some() && self.traced().is_none()
+    }
+
     /// Returns this descriptor as if the type declared `evolve`, because another build does.
     #[must_use]
     pub fn marked_if(self, is_marked: bool) -> Self {
