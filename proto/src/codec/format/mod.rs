@@ -18,6 +18,8 @@
 //! A format describes one value, never a type or a journal as a whole, so a wrong program can mark
 //! only what it wrote. Every release skips the words that it does not know.
 
+#[cfg(feature = "json")]
+mod by_name;
 mod cache;
 mod conversion;
 mod descriptor;
@@ -27,6 +29,8 @@ mod plan;
 mod tests;
 mod words;
 
+#[cfg(feature = "json")]
+pub use self::by_name::json_form;
 pub use self::conversion::{Conversion, Converted, KeptFields};
 pub(super) use self::descriptor::Parts;
 pub use self::descriptor::{Descriptor, Evolution, stored_format};
@@ -37,4 +41,6 @@ pub use self::words::{
     Written, add_layout_texts, fit_format, parse, remove_layout_texts, with_exact, without_exact,
     without_layouts,
 };
+#[cfg(feature = "json")]
+pub use super::layout::{JsonForm, JsonMismatch, JsonProblem, UnknownKeys};
 pub use super::layout::{MAX_LAYOUT_BYTES, Traceable, Traced, layout_hash};

@@ -17,6 +17,7 @@
 //! | `unknown` | Decides what happens to the members that the reader does not know |
 //! | `replay` | Presents the result to the type, which supplies the defaults of missing fields |
 //! | `kept` | Puts the fields that a state does not know back into its encoding |
+//! | `json` | Shows a value to an operator by field name, and reads that form back |
 //! | `outline` | Describes a reader whose Rust type is not available |
 //! | `predict` | Lists what the steps of a conversion would refuse, without a value |
 //!
@@ -25,6 +26,8 @@
 
 mod compare;
 mod deserializer;
+#[cfg(feature = "json")]
+mod json;
 mod kept;
 mod mapping;
 mod outline;
@@ -42,6 +45,8 @@ use std::collections::BTreeSet;
 
 pub(super) use self::compare::{Matching, OpaqueParts, Rules};
 pub use self::deserializer::Traceable;
+#[cfg(feature = "json")]
+pub use self::json::{JsonForm, JsonMismatch, JsonProblem, UnknownKeys};
 pub(super) use self::kept::{Found, Insertions};
 pub(super) use self::mapping::{Compared, Mapping};
 pub(super) use self::outline::Outline;
