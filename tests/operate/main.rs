@@ -7,6 +7,7 @@ mod common;
 
 mod admin_queries;
 mod browser;
+mod by_name;
 mod command_line;
 mod commands;
 mod dashboard;

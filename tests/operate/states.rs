@@ -328,7 +328,7 @@ async fn primitive_binary_large_and_undecodable_states_are_replaced() {
     orders.add_kind::<String>("note").await;
     orders.text("state balance a --if-version 0 --replace -5").await;
     assert_eq!(orders.json("state balance a").await["state"], -5);
-    assert_eq!(orders.code("state pin a --if-version 0 --replace 42").await, 4);
+    assert_eq!(orders.code("state pin a --if-version 0 --replace 256").await, 4);
     orders.text("state pin a --if-version 0 --replace 2A --hex").await;
     assert_eq!(orders.json("state pin a").await["hex"], "2a");
 

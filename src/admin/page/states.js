@@ -89,7 +89,8 @@ function showEntity(key) {
   byId("key").value = key;
   markSelected();
   load("entity", [{ state: { key } }, { pending: { key } }], (report, messages) => {
-    const { version, wire_name, bytes, state, error, collections = [] } = report;
+    const { version, wire_name, bytes, fields, error, collections = [] } = report;
+    const state = fields === undefined ? report.state : { json: fields };
     const size = `${bytes.toLocaleString("en")} ${bytes === 1 ? "byte" : "bytes"}${state?.hex ? ", in hex" : ""}`;
     byId("entity-key").textContent = visible(key);
     byId("facts").textContent = state || error ? visible(`Version ${version} · ${wire_name} · ${size}`) : "No state is stored.";
@@ -109,8 +110,8 @@ function showCollections(names) {
   if (names.length > 0) showRows([]);
 }
 
-function collectionRow({ id, wire_name, value: { json, hex } }) {
-  const text = json ?? `${wire_name} in hex: ${hex}`;
+function collectionRow({ id, wire_name, fields, value: { json, hex } }) {
+  const text = fields ?? json ?? `${wire_name} in hex: ${hex}`;
   const rest = text.length > MAX_ROW_CHARACTERS ? "…" : "";
   const row = createElement("tr");
   row.append(createElement("td", id, "text"), createElement("td", text.slice(0, MAX_ROW_CHARACTERS) + rest, "text"));

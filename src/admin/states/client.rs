@@ -70,8 +70,9 @@ impl Admin {
     ///
     /// # Errors
     /// Returns [`AdminError::Refused`] if the new state is invalid or has a key that its type
-    /// ignores, if the stored state has fields that the host keeps for another build, or if the
-    /// request exceeds 8 MiB. Returns another `AdminError` if the command fails.
+    /// ignores, if it lacks fields that the host keeps for another build, if it is
+    /// [`StateText::Hex`] that may have another layout than the host's, or if the request exceeds
+    /// 8 MiB. Returns another `AdminError` if the command fails.
     pub async fn replace_state(
         &self,
         kind: &str,

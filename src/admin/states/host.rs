@@ -7,21 +7,21 @@ use std::time::Duration;
 use serde::de::IgnoredAny;
 use tokio::time::{sleep, timeout};
 
+use super::replacement::Replacement;
 use super::report::{
     ListedRow, ListedState, RowFilter, RowListing, StateFilter, StateListing, StateReport,
     StateText,
 };
 use super::{CHANGE_WAIT, Operation, Read, StateRequest};
 use crate::admin::handlers::{NODE_STOPPED, json};
-use crate::admin::ignored_keys;
 use crate::admin::primitive_json::encode_primitive;
-use crate::admin::query::describe_json_error;
 use crate::admin::stored_messages::{self, NO_RESPONSE, STORE_TIMEOUT};
+use crate::codec::format::UnknownKeys;
 use crate::compat::phrase::MAY_BE_TAKEN;
 use crate::node::{Encoded, WeakNode};
 use crate::service::entity::metrics::check_key;
 pub(super) use crate::service::entity::states::other_host;
-use crate::service::entity::states::{Action, Inspector, PageOptions, Row};
+use crate::service::entity::states::{Action, Inspector, PageOptions, Row, Shown};
 use crate::service::entity::{Cursor, EditError, Query, ReadError};
 use crate::{format, hex};
 
@@ -52,13 +52,9 @@ pub(in crate::admin) async fn execute(
         }
         Operation::NextState { key, version } => json(&host()?.next_state(&key, version).await?),
         Operation::Replace { key, version, state, ignores_unknown_fields } => {
-            let host = host()?;
-            if !ignores_unknown_fields {
-                host.refuse_ignored_keys(&state)?;
-                host.refuse_kept_fields(&key, version).await?;
-            }
-            let state = host.inspector.to_stored(host.encode(state)?);
-            json(&host.edit(&key, Action::Replace { version, state }).await?)
+            let unknown =
+                if ignores_unknown_fields { UnknownKeys::Drop } else { UnknownKeys::Refuse };
+            json(&host()?.replace(&key, version, state, unknown).await?)
         }
         Operation::Delete { key, version } => {
             json(&host()?.edit(&key, Action::Purge { version: Some(version) }).await?)
@@ -100,14 +96,19 @@ impl Host {
     async fn state(&self, key: &str) -> Result<StateReport, String> {
         check_key(key).map_err(|error| error.to_string())?;
         let found = in_time(self.inspector.get(key)).await?;
-        Ok(found.map_or_else(StateReport::default, |found| StateReport {
+        let Some(found) = found else { return Ok(StateReport::default()) };
+        let state = text_of(&found.state.value);
+        Ok(StateReport {
             version: found.version,
             wire_name: Some(found.stored_type),
             bytes: found.stored_bytes as u64,
-            state: Some(text_of(&found.state)),
+            hex_format: matches!(state, StateText::Hex(_)).then_some(found.state.format),
+            state: Some(state),
+            fields: found.state.fields,
+            accepts_fields: found.accepts_fields,
             error: found.error,
             collections: self.inspector.collection_names(),
-        }))
+        })
     }
 
     async fn rows(
@@ -121,10 +122,11 @@ impl Host {
         let page = PageOptions { after: filter.after.as_deref(), is_reversed, limit };
         let (rows, has_more) = in_time(self.inspector.rows(key, collection, page)).await?;
         let next = rows.last().filter(|_| has_more).map(|(id, _)| id.clone());
-        let listed = |(id, value): (String, Encoded)| ListedRow {
+        let listed = |(id, Shown { value, fields, .. })| ListedRow {
             id,
             value: text_of(&value),
             wire_name: value.wire_name,
+            fields,
         };
         Ok(RowListing { rows: rows.into_iter().map(listed).collect(), next })
     }
@@ -143,6 +145,25 @@ impl Host {
     }
 
     /// Returns 1, or 0 if the state has another version.
+    async fn replace(
+        &self,
+        key: &str,
+        version: u64,
+        state: StateText,
+        unknown: UnknownKeys,
+    ) -> Result<u64, String> {
+        check_key(key).map_err(|error| error.to_string())?;
+        let stored = in_time(self.inspector.stored(key)).await?;
+        if stored.version != version {
+            return Ok(0);
+        }
+        let Self { address, inspector } = self;
+        let replacement = Replacement { address, inspector, stored: stored.state, unknown };
+        let state = replacement.encode(state).await?;
+        self.edit(key, Action::Replace { version, state }).await
+    }
+
+    /// Returns 1, or 0 if the state has another version.
     async fn edit(&self, key: &str, action: Action) -> Result<u64, String> {
         match self.inspector.edit(key, action, STORE_TIMEOUT).await {
             Ok(()) => Ok(1),
@@ -158,52 +179,6 @@ impl Host {
 
     fn unknown_outcome(&self, cause: &str) -> String {
         format!("{}{MAY_BE_TAKEN}{cause}", self.address)
-    }
-
-    fn refuse_ignored_keys(&self, state: &StateText) -> Result<(), String> {
-        let StateText::Json(text) = state else { return Ok(()) };
-        let paths = ignored_keys::find(text, &|json| self.inspector.reencode_json(json));
-        if paths.is_empty() {
-            return Ok(());
-        }
-        Err(format!(
-            "the new state has unknown fields, so nothing was replaced; correct them, or drop them \
-             with --ignore-unknown-fields: `{}`",
-            paths.join("`, `")
-        ))
-    }
-
-    /// Refuses to delete fields that the operator has not seen, because this host cannot show them.
-    async fn refuse_kept_fields(&self, key: &str, version: u64) -> Result<(), String> {
-        check_key(key).map_err(|error| error.to_string())?;
-        if !in_time(self.inspector.has_kept_fields(key, version)).await? {
-            return Ok(());
-        }
-        Err(format!(
-            "the stored state has fields that the build on {} does not know, so nothing was \
-             replaced; use a host of the newer build, or drop them with --ignore-unknown-fields",
-            self.address
-        ))
-    }
-
-    /// Gives a new state its wire name. The owner checks that the bytes are a state of that type.
-    fn encode(&self, state: StateText) -> Result<Encoded, String> {
-        let wire_name = self.inspector.own_name().ok_or("the kind stores no states")?.to_owned();
-        let invalid = |error| format!("the new state is invalid: {}", describe_json_error(&error));
-        let payload = match (state, self.inspector.json_name()) {
-            (StateText::Hex(digits), _) => {
-                hex::decode(&digits).ok_or("the new state must be pairs of hexadecimal digits")?
-            }
-            (StateText::Json(text), Some(wire_name)) => {
-                serde_json::from_str::<IgnoredAny>(&text).map_err(invalid)?;
-                return Ok(Encoded { wire_name, payload: text.into() });
-            }
-            (StateText::Json(text), None) => {
-                let no_json = || format!("`{wire_name}` has no JSON codec; give the state in hex");
-                encode_primitive(&wire_name, &text).map_err(invalid)?.ok_or_else(no_json)?
-            }
-        };
-        Ok(Encoded { wire_name, payload })
     }
 }
 

@@ -9,6 +9,8 @@ mod host;
 #[cfg(not(feature = "entities"))]
 #[path = "no_host.rs"]
 mod host;
+#[cfg(feature = "entities")]
+mod replacement;
 mod report;
 
 use std::time::Duration;
@@ -99,9 +101,12 @@ impl StateRequest {
         matches!(self.operation, Operation::NextState { .. })
     }
 
-    /// Returns whether the response is a [`StateReport`].
+    /// Returns whether the response is a [`StateReport`] or a [`RowListing`].
     pub(super) fn returns_state(&self) -> bool {
-        matches!(self.operation, Operation::Read(Read::State { .. }) | Operation::NextState { .. })
+        matches!(
+            self.operation,
+            Operation::Read(Read::State { .. } | Read::Rows { .. }) | Operation::NextState { .. }
+        )
     }
 
     /// Describes a command for the log, or returns `None` for a query.
@@ -119,13 +124,25 @@ impl StateRequest {
     }
 }
 
-/// Removes the state from a [`StateReport`] that does not fit into a message of `limit` bytes. The
-/// version remains, which an operator needs to replace or delete the state.
+/// Shortens a response that does not fit into a message of `limit` bytes. Field names go first, and
+/// then the state. The version remains, which an operator needs to replace or delete the state.
 pub(super) fn omit_oversized(response: String, limit: usize) -> String {
     if response.len() + LENGTH_BYTES <= limit {
         return response;
     }
+    let listing = serde_json::from_str::<RowListing>(&response).ok();
+    if let Some(mut listing) = listing.filter(|listing| !listing.rows.is_empty()) {
+        for row in &mut listing.rows {
+            row.fields = None;
+        }
+        return serde_json::to_string(&listing).unwrap_or(response);
+    }
     let Ok(report) = serde_json::from_str::<StateReport>(&response) else { return response };
+    let report = StateReport { hex_format: None, fields: None, accepts_fields: false, ..report };
+    let response = serde_json::to_string(&report).unwrap_or(response);
+    if response.len() + LENGTH_BYTES <= limit {
+        return response;
+    }
     let error = Some(format!(
         "the state's text has about {} bytes, which do not fit into a message of {limit} bytes \
          (`inbound.max_message`)",

@@ -78,6 +78,16 @@ pub struct StateReport {
     /// if no state is stored, or if the state does not fit into a message.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub state: Option<StateText>,
+    /// The format of the bytes in `state`, if it is [`StateText::Hex`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hex_format: Option<String>,
+    /// A bincode state as JSON with the names of its layout, including the fields that only another
+    /// build knows. `None` if `state` is JSON and complete, or if the state has no such form.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fields: Option<String>,
+    /// Whether the host reads the form of `fields` from a [`StateText::Json`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub accepts_fields: bool,
     /// The reason why the host cannot decode the state, or cannot send it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
@@ -122,6 +132,9 @@ pub struct ListedRow {
     pub wire_name: String,
     /// The value in the host's version of its type, or as stored if it cannot be converted.
     pub value: StateText,
+    /// A bincode value as JSON with the names of its layout, if it has that form.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fields: Option<String>,
 }
 
 /// A state as text. The `Debug` output omits the content.
@@ -130,10 +143,20 @@ pub struct ListedRow {
 #[non_exhaustive]
 pub enum StateText {
     /// A JSON document, for a primitive type, a type with the JSON codec, or a `Vec`, `Option` or
-    /// `Result` of such types.
+    /// `Result` of such types. A new state of another bincode type has the form of
+    /// [`StateReport::fields`].
     Json(String),
     /// The bytes of the type's preferred codec, as hexadecimal digits.
     Hex(String),
+    /// A new state as bytes in a given format, which the host converts like a stored state. Hosts
+    /// of earlier releases refuse it, and no response contains it.
+    Labeled {
+        /// The [`hex_format`](StateReport::hex_format) of the bytes, or `None` for the format of
+        /// the host's own type.
+        format: Option<String>,
+        /// The bytes, as hexadecimal digits.
+        digits: String,
+    },
 }
 
 impl fmt::Debug for StateText {
@@ -141,6 +164,7 @@ impl fmt::Debug for StateText {
         f.write_str(match self {
             Self::Json(_) => "Json(..)",
             Self::Hex(_) => "Hex(..)",
+            Self::Labeled { .. } => "Labeled { .. }",
         })
     }
 }

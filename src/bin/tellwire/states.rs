@@ -56,7 +56,7 @@ pub(crate) struct StateArgs {
     #[arg(value_name = "KEY")]
     entity: String,
     /// Keep printing the latest state when it changes, up to five times a second
-    #[arg(short, long, conflicts_with_all = ["edit", "if_version", "hex"])]
+    #[arg(short, long, conflicts_with_all = ["edit", "if_version"])]
     follow: bool,
     /// List the rows of this collection instead of the state
     #[arg(long, value_name = "COLLECTION", conflicts_with_all = ["follow", "edit", "if_version"])]
@@ -76,9 +76,17 @@ pub(crate) struct StateArgs {
     /// The new state as JSON, @FILE to read a file, or - to read from standard input
     #[arg(long, group = "edit", value_name = "JSON", allow_negative_numbers = true)]
     replace: Option<String>,
-    /// With --replace, the new state is hexadecimal bytes, for a type without the JSON codec
-    #[arg(long, requires = "replace", conflicts_with_all = ["delete", "erase"])]
+    /// Print bytes instead of field names; with --replace, also accept hexadecimal bytes
+    #[arg(long, conflicts_with_all = ["delete", "erase"])]
     hex: bool,
+    /// Print a bincode state by field name, even if that form is not valid input for --replace
+    #[arg(long, conflicts_with_all = ["hex", "edit", "if_version"])]
+    fields: bool,
+    /// With --replace and --hex, the format of the bytes: the `hex_format` that --json printed with
+    /// them, or `current` for the host's own type
+    #[arg(long, requires_all = ["replace", "hex"], value_name = "FORMAT")]
+    #[arg(conflicts_with_all = ["delete", "erase"])]
+    written_as: Option<String>,
     /// With --replace, drop the keys that the state's Rust type does not have, instead of refusing
     #[arg(long, requires = "replace", conflicts_with_all = ["delete", "erase"])]
     ignore_unknown_fields: bool,
@@ -99,6 +107,8 @@ struct Document {
     state: Option<Box<RawValue>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     hex: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fields: Option<Box<RawValue>>,
 }
 
 /// The JSON output of `state --rows`, in which each value is a nested document.
@@ -117,6 +127,8 @@ struct RowDocument {
     value: Option<Box<RawValue>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     hex: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fields: Option<Box<RawValue>>,
 }
 
 pub(crate) async fn list(admin: &Admin, args: ListArgs, as_json: bool) -> Result<(), CliError> {
@@ -153,7 +165,7 @@ pub(crate) async fn state(admin: &Admin, args: &StateArgs, as_json: bool) -> Res
         return list_rows(admin, args, collection, as_json).await;
     }
     let StateArgs { kind, entity, .. } = args;
-    let print = if as_json { print_json } else { print_text };
+    let print = |report| if as_json { print_json(report) } else { print_text(report, args) };
     let first = admin.state(kind, entity).await?;
     let mut version = first.version;
     let collections = first.collections.join(", ");
@@ -199,7 +211,10 @@ async fn list_rows(
         let rows = listing.rows.into_iter().map(RowDocument::new).collect::<Result<_, _>>()?;
         return json(&RowsDocument { rows, next: listing.next });
     }
-    let row = |ListedRow { id, wire_name, value, .. }| match value {
+    let row = |ListedRow { id, wire_name, value, fields, .. }| match fields
+        .filter(|_| !args.hex)
+        .map_or(value, StateText::Json)
+    {
         StateText::Json(text) => vec![id, compact(&text)],
         StateText::Hex(digits) => vec![id, format!("{wire_name} in hex: {digits}")],
         _ => vec![id, wire_name],
@@ -212,9 +227,9 @@ async fn list_rows(
 }
 
 impl RowDocument {
-    fn new(ListedRow { id, wire_name, value, .. }: ListedRow) -> Result<Self, CliError> {
+    fn new(ListedRow { id, wire_name, value, fields, .. }: ListedRow) -> Result<Self, CliError> {
         let (value, hex) = json_or_hex(Some(value))?;
-        Ok(Self { id, wire_name, value, hex })
+        Ok(Self { id, wire_name, value, hex, fields: fields.as_deref().map(nested).transpose()? })
     }
 }
 
@@ -275,18 +290,46 @@ impl StateArgs {
             CliError::Refused(format!("the new state exceeds the limit of {MAX_STATE_BYTES} bytes"))
         })?;
         let text = text.trim_start_matches('\u{feff}');
-        if self.hex {
-            return Ok(Some(StateText::Hex(text.split_whitespace().collect())));
+        self.parse_state(text).map(Some)
+    }
+
+    fn parse_state(&self, text: &str) -> Result<StateText, CliError> {
+        let digits = || text.split_whitespace().collect();
+        if let Some(format) = &self.written_as {
+            let format = (format != "current").then(|| format.clone());
+            return Ok(StateText::Labeled { format, digits: digits() });
         }
-        serde_json::from_str::<IgnoredAny>(text).map_err(|error| {
-            CliError::usage(format!("the new state is not valid JSON: {error}"))
-        })?;
-        Ok(Some(StateText::Json(compact(text))))
+        // A script may pass whatever `state` has printed back with `--hex`.
+        match serde_json::from_str::<IgnoredAny>(text) {
+            Ok(_) if !(self.hex && is_hex(text)) => Ok(StateText::Json(compact(text))),
+            Err(error) if !self.hex => {
+                Err(CliError::usage(format!("the new state is not valid JSON: {error}")))
+            }
+            _ => Ok(StateText::Hex(digits())),
+        }
+    }
+
+    /// Chooses the form of a state. By default, it is valid input with and without `--hex`.
+    fn printed_form(&self, report: &mut StateReport) -> Option<StateText> {
+        let Some(fields) = report.fields.take().filter(|_| !self.hex) else {
+            return report.state.take();
+        };
+        if self.fields || report.accepts_fields && !is_hex(&fields) {
+            return Some(StateText::Json(fields));
+        }
+        notice("--fields shows the whole state by field name");
+        report.state.take()
     }
 }
 
-fn print_text(report: StateReport) -> Result<(), CliError> {
-    let StateReport { version, wire_name, bytes, state, error, .. } = report;
+/// Returns whether `--hex` takes a text for bytes, as it does the JSON `42`.
+fn is_hex(text: &str) -> bool {
+    text.chars().all(|letter| letter.is_ascii_hexdigit() || letter.is_whitespace())
+}
+
+fn print_text(mut report: StateReport, args: &StateArgs) -> Result<(), CliError> {
+    let state = args.printed_form(&mut report);
+    let StateReport { version, wire_name, bytes, error, .. } = report;
     let stored_type = wire_name.unwrap_or_default();
     let heading = format!("version {version}, stored as {stored_type} in {bytes} B");
     if let Some(error) = error {
@@ -307,16 +350,19 @@ fn print_text(report: StateReport) -> Result<(), CliError> {
 
 fn print_json(mut report: StateReport) -> Result<(), CliError> {
     let (state, hex) = json_or_hex(report.state.take())?;
-    json(&Document { report, state, hex })
+    let fields = report.fields.take().as_deref().map(nested).transpose()?;
+    json(&Document { report, state, hex, fields })
+}
+
+fn nested(json: &str) -> Result<Box<RawValue>, CliError> {
+    RawValue::from_string(compact(json)).map_err(CliError::usage)
 }
 
 fn json_or_hex(
     text: Option<StateText>,
 ) -> Result<(Option<Box<RawValue>>, Option<String>), CliError> {
     Ok(match text {
-        Some(StateText::Json(text)) => {
-            (Some(RawValue::from_string(compact(&text)).map_err(CliError::usage)?), None)
-        }
+        Some(StateText::Json(text)) => (Some(nested(&text)?), None),
         Some(StateText::Hex(digits)) => (None, Some(digits)),
         _ => (None, None),
     })

@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use super::metrics::{hosted_kind, remote_reader};
 use crate::address::Address;
+use crate::codec::format::{UnknownKeys, json_form, parse};
 use crate::format;
 use crate::node::Encoded;
 use crate::node::core::Core;
 use crate::service::entity::error::ReadError;
 use crate::service::entity::host::edits::EditError;
 use crate::service::entity::host::states::States;
-use crate::service::entity::pdu::Payload;
+pub(crate) use crate::service::entity::pdu::Payload;
 use crate::service::entity::pdu::query::{Cursor, Query};
 use crate::service::entity::pdu::rows::{IdType, RowId, RowRange, RowSelection, Span, id_text};
 use crate::service::entity::pdu::states::Versioned;
@@ -44,8 +45,26 @@ pub(crate) struct Inspected {
     pub(crate) stored_bytes: usize,
     /// The state with the [JSON name](Inspector::json_name) or else the
     /// [own name](Inspector::own_name) of its type, or as stored if it cannot be converted.
-    pub(crate) state: Encoded,
+    pub(crate) state: Shown,
+    /// Whether the state's field names are valid input for a replacement.
+    pub(crate) accepts_fields: bool,
     pub(crate) error: Option<String>,
+}
+
+/// A state or a row, prepared for display.
+pub(crate) struct Shown {
+    pub(crate) value: Encoded,
+    /// The format of `value`.
+    pub(crate) format: String,
+    /// The value as JSON with the names of its layout, if it has that form.
+    pub(crate) fields: Option<String>,
+}
+
+impl Shown {
+    fn new(Payload { format, bytes }: Payload, fields: Option<String>) -> Self {
+        let value = Encoded { wire_name: format::wire_name(&format).to_owned(), payload: bytes.0 };
+        Self { value, format, fields }
+    }
 }
 
 /// Selects a page of rows.
@@ -97,7 +116,7 @@ impl Inspector {
         key: &str,
         collection: &str,
         page: PageOptions<'_>,
-    ) -> Result<(Vec<(String, Encoded)>, bool), String> {
+    ) -> Result<(Vec<(String, Shown)>, bool), String> {
         let declared = self.states.collection(collection).map_err(|_| {
             let names = self.collection_names().join(", ");
             format!("the kind has no collection `{collection}`; its collections are [{names}]")
@@ -114,9 +133,9 @@ impl Inspector {
             RowSelection { collection: collection.into(), range, max_bytes: PAGE_BYTES };
         let rows = self.states.rows(&key.into(), selection, from_ref(&declared.json_name)).await;
         let rows = rows.map_err(|refusal| ReadError::from(refusal).to_string())?;
-        let listed = |Row { value, state: Payload { format, bytes }, .. }| {
-            let wire_name = format::wire_name(&format).to_owned();
-            (id_text(&value), Encoded { wire_name, payload: bytes.0 })
+        let listed = |Row { value, state, .. }| {
+            let fields = by_name(&state.format, &state.bytes.0);
+            (id_text(&value), Shown::new(state, fields))
         };
         Ok((rows.rows.into_iter().map(listed).collect(), rows.has_more))
     }
@@ -154,23 +173,54 @@ impl Inspector {
     }
 
     pub(crate) async fn get(&self, key: &str) -> Result<Option<Inspected>, StoreError> {
-        let Versioned { version, state } = self.states.get(&key.into(), &[]).await?;
+        let Versioned { version, state } = self.stored(key).await?;
         let Some(stored) = state else { return Ok(None) };
         Ok(Some(self.inspect(version, stored).await))
     }
 
-    /// Returns whether this version of a state has fields that this build keeps for another build.
-    pub(crate) async fn has_kept_fields(
-        &self,
-        key: &str,
-        version: u64,
-    ) -> Result<bool, StoreError> {
-        let stored = self.states.get(&key.into(), &[]).await?;
-        let may_have_them =
-            |state: &Payload| stored.version == version && state.format.contains('~');
-        let Some(state) = stored.state.filter(may_have_them) else { return Ok(false) };
-        let actor = self.runtime.load_state(&self.core, state.into()).await;
-        Ok(actor.is_ok_and(|actor| actor.kept().is_some()))
+    pub(crate) async fn stored(&self, key: &str) -> Result<Versioned, StoreError> {
+        self.states.get(&key.into(), &[]).await
+    }
+
+    /// Returns the format of a state's next commit, if the state has fields that this build keeps
+    /// for another build.
+    pub(crate) async fn kept_format(&self, stored: &Payload) -> Option<String> {
+        let stored = Some(stored).filter(|stored| stored.format.contains('~'))?;
+        let actor = self.runtime.load_state(&self.core, stored.clone().into()).await.ok()?;
+        Some(actor.kept()?.format.clone())
+    }
+
+    /// Returns whether bytes without a format may be a copy of the stored state in another layout,
+    /// and would then be misread in this build's layout.
+    pub(crate) async fn may_misread(&self, stored: &Payload, bytes: &[u8]) -> bool {
+        let own = self.own_format();
+        if !own.starts_with("bincode:") || has_same_layout(&stored.format, own) {
+            return false;
+        }
+        let as_stored = by_name(&stored.format, bytes);
+        let converted = as_stored
+            .as_ref()
+            .and_then(|json| json_form(own)?.to_bincode(json, UnknownKeys::Refuse).ok());
+        if converted.is_some_and(|converted| converted == bytes) {
+            // The bytes mean the same in both layouts.
+            return false;
+        }
+        let is_copy = bytes == stored.bytes.0;
+        let has_layout = stored.format.contains('~');
+        let shown = self.in_own_layout(stored.clone()).await;
+        if has_same_layout(&shown.format, own) {
+            // This build shows converted bytes, so only the writer's build has shown the others.
+            let is_other_type = format::wire_name(&stored.format) != format::wire_name(own);
+            return is_copy && bytes != shown.bytes.0 && (has_layout || is_other_type);
+        }
+        // A layout that cannot describe the stored bytes cannot rule out an edited copy either.
+        let is_undecidable = has_layout && by_name(&stored.format, &stored.bytes.0).is_none();
+        is_copy || as_stored.is_some() || is_undecidable
+    }
+
+    /// Returns whether JSON input is read through the layout, because the type has no JSON codec.
+    pub(crate) fn reads_fields(&self) -> bool {
+        self.json_name().is_none() && json_form(self.own_format()).is_some()
     }
 
     pub(crate) async fn edit(
@@ -189,15 +239,28 @@ impl Inspector {
     async fn inspect(&self, version: u64, stored: Payload) -> Inspected {
         let stored_type = format::wire_name(&stored.format).to_owned();
         let stored_bytes = stored.bytes.0.len();
-        let error = self.runtime.load_state(&self.core, stored.clone().into()).await.err();
-        let error = error.filter(|_| self.runtime.factory.codec.is_some());
-        let Payload { format, bytes } = self.editable(stored).await;
-        let state = Encoded { wire_name: format::wire_name(&format).to_owned(), payload: bytes.0 };
-        Inspected { version, stored_type, stored_bytes, state, error }
+        let shown = self.editable(stored.clone()).await;
+        let is_as_stored = shown.format == stored.format;
+        let loaded = self.runtime.load_state(&self.core, stored.clone().into()).await;
+        // `shown` lacks the fields that this build does not know.
+        let fields = match (&loaded, &self.runtime.factory.codec) {
+            (Ok(actor), Some(codec)) if actor.kept().is_some() => {
+                let complete = (codec.encode_stored)(actor, &self.core).ok();
+                complete.and_then(|state| by_name(&state.wire_name, &state.payload))
+            }
+            (Ok(_), _) => by_name(&shown.format, &shown.bytes.0),
+            (Err(_), _) => by_name(&stored.format, &stored.bytes.0),
+        };
+        let error = loaded.err().filter(|_| self.runtime.factory.codec.is_some());
+        // If only the converted bytes are valid input, they remain what an operator edits.
+        let accepts_fields =
+            fields.is_some() && self.reads_fields() && (error.is_none() || is_as_stored);
+        let state = Shown::new(shown, fields);
+        Inspected { version, stored_type, stored_bytes, state, accepts_fields, error }
     }
 
     /// Converts a state to JSON, or to the type's preferred format if JSON would change the state.
-    async fn editable(&self, mut stored: Payload) -> Payload {
+    async fn editable(&self, stored: Payload) -> Payload {
         if let Some(name) = self.json_name() {
             let mut json = stored.clone();
             self.runtime.transcode_states(&self.core, vec![&mut json], from_ref(&name)).await;
@@ -206,6 +269,11 @@ impl Inspector {
                 return json;
             }
         }
+        self.in_own_layout(stored).await
+    }
+
+    /// Converts a state to the type's preferred format, or returns it unchanged if that fails.
+    async fn in_own_layout(&self, mut stored: Payload) -> Payload {
         let own_name = self.own_name().map(str::to_owned);
         self.runtime.transcode_states(&self.core, vec![&mut stored], own_name.as_slice()).await;
         // Bytes without names are edited in this build's layout.
@@ -215,7 +283,7 @@ impl Inspector {
     }
 
     /// Returns this build's format of the state, which is empty without a Rust type.
-    fn own_format(&self) -> &'static str {
+    pub(crate) fn own_format(&self) -> &'static str {
         self.runtime.factory.codec.as_ref().map_or("", |codec| (codec.format)())
     }
 
@@ -239,5 +307,22 @@ impl Inspector {
     }
 }
 
+/// Returns a value as JSON with the names of its layout.
+fn by_name(format: &str, bytes: &[u8]) -> Option<String> {
+    let max_bytes = bytes.len().saturating_mul(JSON_PER_BYTE).saturating_add(MIN_JSON_BYTES);
+    json_form(format)?.to_json(bytes, max_bytes.min(MAX_JSON_BYTES))
+}
+
+fn has_same_layout(first: &str, second: &str) -> bool {
+    let layouts = |format| parse(format).map(|it| (it.codec, it.manifest, it.layout_hash));
+    layouts(first).eq(layouts(second))
+}
+
+/// A value is shown by name if that takes up to `MIN_JSON_BYTES`, plus `JSON_PER_BYTE` for each of
+/// its bytes, which bounds the work for a page of rows.
+const JSON_PER_BYTE: usize = 64;
+const MIN_JSON_BYTES: usize = 16 << 10;
+/// The size up to which a value is shown by name. Even with escapes, it then fits into a request.
+const MAX_JSON_BYTES: usize = 2 << 20;
 /// The size at which a page of rows ends, in bytes.
 const PAGE_BYTES: usize = 256 << 10;
