@@ -21,7 +21,6 @@ use crate::event;
 
 #[doc(hidden)]
 pub use self::accepted::{Accepted, ListFault};
-pub use self::bincode::Bincode;
 #[doc(hidden)]
 pub use self::builtin::PLAIN;
 #[doc(hidden)]
@@ -29,6 +28,7 @@ pub use self::bytes::Bytes;
 pub use self::composite::{MADE, spelled};
 #[doc(hidden)]
 pub use self::composite::{MadeOf, decode_stored, encode_stored};
+pub use self::default_codec::Bincode;
 #[doc(hidden)]
 pub use self::encoding::AreTaken;
 pub use self::encoding::Encoding;
@@ -68,6 +68,7 @@ mod bincode;
 mod builtin;
 mod bytes;
 mod composite;
+mod default_codec;
 mod encoding;
 mod entry;
 mod framed;

@@ -1,5 +1,4 @@
-//! Bincode codec, the default format: a custom implementation of bincode 2 in its standard
-//! configuration.
+//! A custom implementation of bincode 2 in its standard configuration.
 //!
 //! With the `bincode` crate, a small message takes 25 % longer from actor to actor, because each
 //! integer costs several calls and the result for each field reserves space for a large error.
@@ -16,46 +15,12 @@ use serde::{Deserialize, Serialize};
 use self::read::FormatError;
 pub(super) use self::read::{ReadError, Reader};
 use self::write::Writer;
+use super::CodecFault;
 use super::guard::{Budget, Guard};
-use super::layout::{Traceable, Traced};
-use super::{Codec, CodecFault, Part};
+use super::layout::Traced;
 
-/// The bincode 2 codec: little-endian, with variable-length integers and messages of up to 64 MiB.
-///
-/// Bincode is the default format, intended for Rust programs that share their message types. Few
-/// libraries exist for other languages.
-///
-/// The format is compact and fast, because it contains no names. Links and stores describe each
-/// type's layout once instead, so a build with a changed type reads a value by name or refuses it.
-/// The serde attributes `flatten`, `tag`, `untagged` and `skip_serializing_if`, and `skip` on any
-/// but the last variants, require a self-describing format and are not supported.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Bincode;
-
-impl Bincode {
-    /// The maximum size of an encoded message in bytes (64 MiB), for both encoding and decoding.
-    pub const MAX_BYTES: usize = 64 * 1024 * 1024;
-}
-
-impl<M: Serialize + DeserializeOwned> Codec<M> for Bincode {
-    const NAME: &'static str = "bincode";
-    const PART: Option<Part<M>> = Some(Part::of_serde());
-    const LAYOUT: Option<Traceable> = Some(Traceable::of::<M>());
-
-    #[inline]
-    fn encode(message: &M, out: &mut Vec<u8>) -> Result<(), CodecFault> {
-        append(message, out, Self::MAX_BYTES)
-    }
-
-    #[inline]
-    fn decode(bytes: &[u8]) -> Result<M, CodecFault> {
-        Values::decode(bytes, |values| values.read())
-    }
-
-    fn encode_checked(message: &M, out: &mut Vec<u8>, traced: &Traced) -> Result<(), CodecFault> {
-        append_checked(message, out, traced)
-    }
-}
+/// The maximum size of an encoded message in bytes.
+pub(super) const MAX_BYTES: usize = 64 * 1024 * 1024;
 
 /// A reader for the consecutive values of a message, which share a single decoding budget.
 pub(super) struct Values<'de> {
@@ -70,7 +35,7 @@ impl Values<'_> {
         bytes: &[u8],
         read: impl FnOnce(&mut Values<'_>) -> Result<M, ReadError>,
     ) -> Result<M, CodecFault> {
-        let limit = Bincode::MAX_BYTES;
+        let limit = MAX_BYTES;
         if bytes.len() > limit {
             return Err(CodecFault::TooLarge { limit });
         }
@@ -148,7 +113,7 @@ pub(super) fn append_checked<M: Serialize>(
     out: &mut Vec<u8>,
     traced: &Traced,
 ) -> Result<(), CodecFault> {
-    let limit = Bincode::MAX_BYTES;
+    let limit = MAX_BYTES;
     let result = message.serialize(&mut Writer { out, remaining: limit, limit, check: traced });
     result.map_err(|error| *error.0)
 }
