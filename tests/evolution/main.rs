@@ -7,3 +7,4 @@
 mod links;
 mod simulation;
 mod stores;
+mod writing;

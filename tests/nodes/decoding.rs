@@ -66,7 +66,8 @@ impl Slow {
 
 impl Serialize for Counted {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        ENCODED.fetch_add(1, Ordering::SeqCst);
+        // The sample that a link makes of the type does not count.
+        ENCODED.fetch_add(usize::from(self.0.len() == LARGE), Ordering::SeqCst);
         self.0.serialize(serializer)
     }
 }
@@ -409,8 +410,8 @@ impl AsyncWrite for UnboundedWriter {
 static GATES: LazyLock<Gates> =
     LazyLock::new(|| Gates { state: Mutex::default(), opened: Condvar::new() });
 static ENCODED: AtomicUsize = AtomicUsize::new(0);
-/// The gate that is always open.
-const OPEN_GATE: u64 = 0;
+/// The gate that is always open. It is the number in the sample that a link makes of the type.
+const OPEN_GATE: u64 = 1;
 /// A gate number that makes decoding fail.
 const FAILING_GATE: u64 = u64::MAX;
 /// A message size far above the limit for decoding inline on the link's reader task.

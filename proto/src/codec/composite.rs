@@ -20,6 +20,7 @@ use std::any::{Any, TypeId, type_name};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
+use std::slice;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use serde::Serialize;
@@ -29,11 +30,12 @@ use self::container::{Container, Formats, Part};
 pub use self::name::{MADE, spelled};
 use self::name::{NAME_BYTES, Name, composite_name, name_as_str};
 use super::bincode::{ReadError, Values};
-use super::encoding::Accepts;
+use super::encoding::{Accepts, WriteChecked};
 use super::format::{Descriptor, Parts};
 use super::framed::{FRAMED, Reader, Writer};
 #[cfg(feature = "json")]
 use super::json::{self, CompositeJson};
+use super::layout::{Check, Traceable, Traced};
 use super::macros::Linked;
 use super::part::Write;
 use super::shape::Shape;
@@ -55,7 +57,12 @@ trait Composite: Part + Container {
     const FORMATS: Formats;
 
     /// Appends the message to `out`, with the parts encoded in the given versions.
-    fn write(&self, versions: [usize; 2], out: &mut Vec<u8>) -> Result<(), CodecFault>;
+    fn write(
+        &self,
+        versions: [usize; 2],
+        out: &mut Vec<u8>,
+        check: Option<Check>,
+    ) -> Result<(), CodecFault>;
 
     /// Returns whether a peer accepts the parts in the given versions.
     fn parts_accepted(versions: [usize; 2], accepts: Accepts<'_>) -> bool;
@@ -113,9 +120,14 @@ macro_rules! composite {
             const FROM_PART: FromPart<Self> = $from_part;
             const FORMATS: Formats = Formats::Builtin$(.and(Formats::of::<$part>()))*;
 
-            fn write(&self, versions: [usize; 2], out: &mut Vec<u8>) -> Result<(), CodecFault> {
-                let write: fn(&Self, [usize; 2], &mut Vec<u8>) -> Result<(), CodecFault> = $write;
-                write(self, versions, out)
+            fn write(
+                &self,
+                versions: [usize; 2],
+                out: &mut Vec<u8>,
+                check: Option<Check>,
+            ) -> Result<(), CodecFault> {
+                let write: WriteParts<Self> = $write;
+                write(self, versions, out, check)
             }
 
             fn parts_accepted(versions: [usize; 2], accepts: Accepts<'_>) -> bool {
@@ -145,11 +157,11 @@ composite!(
     "Result",
     Result::is_err,
     |result| result.as_ref().err().and_then(E::WORDS),
-    |result, [ok_version, err_version], out| {
+    |result, [ok_version, err_version], out, check| {
         out.push(u8::from(result.is_err()));
         match result {
-            Ok(part) => write(part, ok_version, out),
-            Err(part) => write(part, err_version, out),
+            Ok(part) => write(slice::from_ref(part), ok_version, out, check),
+            Err(part) => write(slice::from_ref(part), err_version, out, check),
         }
     },
     |kind| {
@@ -180,9 +192,9 @@ composite!(
     "Option",
     |_| false,
     |_| None,
-    |option, [version, _], out| {
+    |option, [version, _], out, check| {
         out.push(u8::from(option.is_some()));
-        option.iter().try_for_each(|part| write(part, version, out))
+        write(option.as_slice(), version, out, check)
     },
     |kind| {
         let with = |part: DecodableVersion<T>| {
@@ -205,9 +217,9 @@ composite!(
     "Vec",
     |_| false,
     |_| None,
-    |list, [version, _], out| {
-        write(&(list.len() as u64), 0, out)?;
-        list.iter().try_for_each(|part| write(part, version, out))
+    |list, [version, _], out, check| {
+        Bincode::encode(&list.len(), out)?;
+        write(list, version, out, check)
     },
     |kind| {
         let with = |part: DecodableVersion<T>| {
@@ -220,6 +232,9 @@ composite!(
     },
     |_, _, _| None
 );
+
+/// A function like [`Composite::write`].
+type WriteParts<M> = fn(&M, [usize; 2], &mut Vec<u8>, Option<Check>) -> Result<(), CodecFault>;
 
 /// A function that decodes a message by wire name, or returns `None` if the name is not a version
 /// of `M`.
@@ -293,9 +308,9 @@ pub fn encode_stored<M: RemoteMessage>(
     out: &mut Vec<u8>,
     may_frame: impl FnOnce() -> bool,
 ) -> Result<&'static str, CodecError> {
-    let own = const { Encoding::new::<M::Codec>(M::MANIFEST, M::SCHEMA) };
+    let own = |out| super::encode_own(message, out).map(|()| M::Codec::NAME);
     let Some(composite) = M::MADE.filter(MadeOf::is_framed) else {
-        return super::encode_checked(&own, message, out).map(|()| M::Codec::NAME);
+        return own(out);
     };
     #[cfg(feature = "json")]
     let fits_json = || catch_panic(|| Ok((composite.fits_json)(message))) == Ok(true);
@@ -303,7 +318,7 @@ pub fn encode_stored<M: RemoteMessage>(
     let fits_json = || false;
     let in_json = composite.in_json.filter(|_| composite.formats == Formats::Json && fits_json());
     let encoding = in_json.or_else(|| M::ENCODINGS.first()?.first().filter(|_| may_frame()));
-    let encoding = encoding.unwrap_or(&own);
+    let Some(encoding) = encoding else { return own(out) };
     super::encode_checked(encoding, message, out).map(|()| encoding.codec())
 }
 
@@ -448,7 +463,16 @@ impl<M: Composite, const AT: usize> Codec<M> for Version<AT> {
     const NAME: &'static str = <Bincode as Codec<M>>::NAME;
 
     fn encode(message: &M, out: &mut Vec<u8>) -> Result<(), CodecFault> {
-        encode(message, AT, out)
+        encode(message, AT, out, None)
+    }
+
+    fn encode_with_check(
+        message: &M,
+        out: &mut Vec<u8>,
+        _: Option<&Traced>,
+        check: Check,
+    ) -> Result<(), CodecFault> {
+        encode(message, AT, out, Some(check))
     }
 
     fn decode(bytes: &[u8]) -> Result<M, CodecFault> {
@@ -456,9 +480,14 @@ impl<M: Composite, const AT: usize> Codec<M> for Version<AT> {
     }
 }
 
-fn encode<M: Composite>(message: &M, index: usize, out: &mut Vec<u8>) -> Result<(), CodecFault> {
+fn encode<M: Composite>(
+    message: &M,
+    index: usize,
+    out: &mut Vec<u8>,
+    check: Option<Check>,
+) -> Result<(), CodecFault> {
     let start = out.len();
-    message.write(part_versions(index, M::PART_VERSIONS), out)?;
+    message.write(part_versions(index, M::PART_VERSIONS), out, check)?;
     let limit = Bincode::MAX_BYTES;
     if out.len() - start > limit { Err(CodecFault::TooLarge { limit }) } else { Ok(()) }
 }
@@ -481,6 +510,15 @@ impl<M: Composite, const AT: usize> Codec<M> for Framed<AT> {
 
     fn encode(message: &M, out: &mut Vec<u8>) -> Result<(), CodecFault> {
         message.write_framed(part_versions(AT, M::PART_VERSIONS), &mut Writer::new(out))
+    }
+
+    fn encode_with_check(
+        message: &M,
+        out: &mut Vec<u8>,
+        _: Option<&Traced>,
+        check: Check,
+    ) -> Result<(), CodecFault> {
+        message.write_framed(part_versions(AT, M::PART_VERSIONS), &mut Writer::checking(out, check))
     }
 
     fn decode(bytes: &[u8]) -> Result<M, CodecFault> {
@@ -525,20 +563,25 @@ impl<M: Composite, const AT: usize> SendableVersion<M, AT> {
         } else {
             Encoding::new::<Bincode>(Self::NAME, None)
         };
-        encoding.into_composite(Parts {
+        let parts = Parts {
             accepted: |accepts| M::parts_accepted(part_versions(AT, M::PART_VERSIONS), accepts),
             list: Self::LIST_PARTS,
-        })
+        };
+        encoding.into_composite(parts, Version::<AT>::encode_with_check)
     };
     const LIST_PARTS: fn(&mut Vec<Descriptor>) =
         |out| M::list_parts(part_versions(AT, M::PART_VERSIONS), out);
-    const FRAMED: Encoding<M> = Encoding::new::<Framed<AT>>(Self::NAME, None).into_framed(Parts {
-        accepted: |accepts| {
-            accepts(FRAMED, FRAMED_PARTS, None)
-                && M::framed_parts_accepted(part_versions(AT, M::PART_VERSIONS), accepts)
-        },
-        list: Self::LIST_PARTS,
-    });
+    const FRAMED: Encoding<M> = {
+        let parts = Parts {
+            accepted: |accepts| {
+                accepts(FRAMED, FRAMED_PARTS, None)
+                    && M::framed_parts_accepted(part_versions(AT, M::PART_VERSIONS), accepts)
+            },
+            list: Self::LIST_PARTS,
+        };
+        Encoding::new::<Framed<AT>>(Self::NAME, None)
+            .into_framed(parts, Framed::<AT>::encode_with_check)
+    };
     /// The formats of the version in order of preference. Every release decodes the last format.
     const FORMATS: &'static [Encoding<M>] =
         if M::FORMATS.is_framed() { &[Self::FRAMED, Self::ENCODING] } else { &[Self::ENCODING] };
@@ -598,14 +641,39 @@ const fn part_encoder<T: 'static>(mut formats: &[Encoding<T>]) -> Option<Write<T
     None
 }
 
-fn write<T>(part: &T, version: usize, out: &mut Vec<u8>) -> Result<(), CodecFault>
-where
-    T: RemoteMessage + Serialize + DeserializeOwned,
-{
-    match T::ENCODINGS.get(version).and_then(|formats| part_encoder(formats)) {
-        Some(write) if version > 0 => write(part, out),
-        _ => Bincode::encode(part, out),
+/// Appends parts in bincode, one after the other.
+fn write<T: Part>(
+    parts: &[T],
+    version: usize,
+    out: &mut Vec<u8>,
+    check: Option<Check>,
+) -> Result<(), CodecFault> {
+    if let Some((check, (write, traced))) = check.and_then(|it| Some((it, checked::<T>(version)?)))
+    {
+        for (index, part) in parts.iter().enumerate() {
+            write(part, out, traced, check.for_part(index + 1 == parts.len()))?;
+        }
+        return Ok(());
     }
+    let write = match T::ENCODINGS.get(version).and_then(|formats| part_encoder(formats)) {
+        Some(write) if version > 0 => write,
+        _ => Bincode::encode,
+    };
+    parts.iter().try_for_each(|part| write(part, out))
+}
+
+/// Returns the checked writer and the layout for a version of a part in bincode.
+fn checked<T: Part>(version: usize) -> Option<(WriteChecked<T>, Option<&'static Traced>)> {
+    let mut encodings = T::ENCODINGS.get(version)?.iter();
+    if let Some(encoding) = encodings.find(|encoding| encoding.codec() == BINCODE) {
+        return Some((encoding.checked?, encoding.descriptor().traced()));
+    }
+    // A part that has only other codecs is still written in bincode for earlier releases.
+    if const { cfg!(panic = "unwind") && Formats::of::<T>().is_framed() } {
+        let write: WriteChecked<T> = Bincode::encode_with_check;
+        return (version == 0).then(|| (write, Traceable::of::<T>().trace()));
+    }
+    None
 }
 
 fn is_accepted<T: RemoteMessage>(version: usize, accepts: Accepts<'_>) -> bool {

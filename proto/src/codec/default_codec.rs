@@ -3,8 +3,8 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::bincode::{MAX_BYTES, Values, append, append_checked};
-use super::layout::{Traceable, Traced};
+use super::bincode::{MAX_BYTES, Values, append};
+use super::layout::{Check, Traceable, Traced};
 use super::{Codec, CodecFault, Part};
 
 /// The bincode 2 codec: little-endian, with variable-length integers and messages of up to 64 MiB.
@@ -15,7 +15,8 @@ use super::{Codec, CodecFault, Part};
 /// The format is compact and fast, because it contains no names. Links and stores describe each
 /// type's layout once instead, so a build with a changed type reads a value by name or refuses it.
 /// The serde attributes `flatten`, `tag`, `untagged` and `skip_serializing_if`, and `skip` on any
-/// but the last variants, require a self-describing format and are not supported.
+/// but the last variants, require a self-describing codec. A node refuses to send or store a
+/// value that its own type would read as another value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bincode;
 
@@ -40,6 +41,15 @@ impl<M: Serialize + DeserializeOwned> Codec<M> for Bincode {
     }
 
     fn encode_checked(message: &M, out: &mut Vec<u8>, traced: &Traced) -> Result<(), CodecFault> {
-        append_checked(message, out, traced)
+        Check::STORED.append(message, out, Some(traced))
+    }
+
+    fn encode_with_check(
+        message: &M,
+        out: &mut Vec<u8>,
+        traced: Option<&Traced>,
+        check: Check,
+    ) -> Result<(), CodecFault> {
+        check.append(message, out, traced)
     }
 }

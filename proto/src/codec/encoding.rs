@@ -5,9 +5,13 @@
 
 use std::fmt;
 
+use super::bincode::{has_omitted, take_omitted};
 use super::format::{Descriptor, Evolution, Parts};
+use super::framed::FRAMED;
+use super::layout::{Check, Traced};
 use super::part::Write;
-use super::{Codec, CodecError, CodecFault, catch_panic};
+use super::verdicts::Slot;
+use super::{Codec, CodecError, CodecFault, RemoteMessage, catch_panic};
 
 /// An encoder for messages of type `M`, for a single manifest and format.
 ///
@@ -16,9 +20,15 @@ use super::{Codec, CodecError, CodecFault, catch_panic};
 pub struct Encoding<M> {
     descriptor: Descriptor,
     encode: Write<M>,
+    /// The checked writer. `None` if there is nothing to check, so that no code is compiled for it.
+    pub(super) checked: Option<WriteChecked<M>>,
     /// The encoder for this version of the message as a part of a composite.
     part: Option<Write<M>>,
 }
+
+/// A function like [`Codec::encode_with_check`].
+pub(super) type WriteChecked<M> =
+    fn(&M, &mut Vec<u8>, Option<&Traced>, Check) -> Result<(), CodecFault>;
 
 /// A predicate that returns whether a peer accepts a given format, manifest and schema hash.
 pub(crate) type Accepts<'a> = &'a dyn Fn(&str, &str, Option<u64>) -> bool;
@@ -35,7 +45,9 @@ impl<M: 'static> Encoding<M> {
             None => None,
         };
         let descriptor = Descriptor::new::<M, C>(manifest).with_schema(schema);
-        Self { descriptor, encode: C::encode, part }
+        let checked: WriteChecked<M> = C::encode_with_check;
+        let checked = if descriptor.may_have_layout() { Some(checked) } else { None };
+        Self { descriptor, encode: C::encode, checked, part }
     }
 
     /// Creates an encoding that converts the message to the older version `O` before encoding.
@@ -57,7 +69,11 @@ impl<M: 'static> Encoding<M> {
         };
         let mut descriptor = Descriptor::new::<O, C>(manifest);
         descriptor.is_older = true;
-        Self { descriptor, encode, part }
+        let checked: WriteChecked<M> = |message, out, traced, check| {
+            C::encode_with_check(&O::from(message), out, traced, check)
+        };
+        let checked = if descriptor.may_have_layout() { Some(checked) } else { None };
+        Self { descriptor, encode, checked, part }
     }
 
     /// Sets the declarations about changes of the type.
@@ -69,14 +85,14 @@ impl<M: 'static> Encoding<M> {
     }
 
     /// Marks this encoding as the encoding of a composite.
-    pub(super) const fn into_composite(mut self, parts: Parts) -> Self {
+    pub(super) const fn into_composite(mut self, parts: Parts, checked: WriteChecked<M>) -> Self {
         self.descriptor.parts = Some(parts);
-        Self { part: Some(self.encode), ..self }
+        Self { part: Some(self.encode), checked: Some(checked), ..self }
     }
 
     /// Marks this encoding as the framed encoding of a composite, which cannot be a bincode part.
-    pub(super) const fn into_framed(self, parts: Parts) -> Self {
-        Self { part: None, ..self.into_composite(parts) }
+    pub(super) const fn into_framed(self, parts: Parts, checked: WriteChecked<M>) -> Self {
+        Self { part: None, ..self.into_composite(parts, checked) }
     }
 
     /// Returns the encoder for the message as a part of a composite.
@@ -126,19 +142,80 @@ impl<M: 'static> Encoding<M> {
     }
 
     /// Encodes `message` and appends the bytes to `out`. Catches panics in the type's serialization
-    /// and conversion code.
+    /// and conversion code. Unlike a node, this method does not check that the type reads the bytes
+    /// back as the same value.
     ///
     /// # Errors
     /// Returns `CodecError` if the format cannot represent the message or the type's code panics.
     /// `out` is then left unchanged.
     #[inline]
     pub fn encode(&self, message: &M, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        self.guarded(out, |out| (self.encode)(message, out))
+    }
+
+    /// Like [`encode`](Self::encode), but refuses a value that its own type would misread.
+    pub(super) fn encode_checked(
+        &self,
+        message: &M,
+        out: &mut Vec<u8>,
+        check: Check,
+    ) -> Result<(), CodecError> {
+        let Some(checked) = self.checked else { return self.encode(message, out) };
+        self.guarded(out, |out| checked(message, out, self.descriptor.traced(), check))
+    }
+
+    #[inline(always)]
+    fn guarded(
+        &self,
+        out: &mut Vec<u8>,
+        write: impl FnOnce(&mut Vec<u8>) -> Result<(), CodecFault>,
+    ) -> Result<(), CodecError> {
         let start = out.len();
-        catch_panic(|| (self.encode)(message, out)).map_err(|fault| {
+        catch_panic(|| write(out)).map_err(|fault| {
             out.truncate(start);
             CodecError { manifest: self.manifest(), codec: self.codec(), fault }
         })
     }
+}
+
+impl<M: RemoteMessage> Encoding<M> {
+    /// Encodes a message for a link into the empty buffer `out`, and refuses a value that its own
+    /// type would misread. A type whose samples have passed is checked only if it omits a field.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn encode_sent(&'static self, message: &M, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        debug_assert!(out.is_empty());
+        if const { Slot::of(M::MANIFEST) }.is_trusted(std::ptr::from_ref(self).addr()) {
+            self.encode(message, out)?;
+            if !has_omitted() {
+                return Ok(());
+            }
+        }
+        self.encode_doubtful(message, out)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn encode_doubtful(&'static self, message: &M, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        let slot = const { Slot::of(M::MANIFEST) };
+        let address = std::ptr::from_ref(self).addr();
+        if !take_omitted() && slot.is_trusted_or(address, &|| needs_no_check(&self.descriptor)) {
+            self.encode(message, out)?;
+            if !take_omitted() {
+                return Ok(());
+            }
+        }
+        out.clear();
+        self.encode_checked(message, out, Check::SENT)
+    }
+}
+
+/// Returns whether the checked writer would accept every value that omits no field.
+fn needs_no_check(descriptor: &Descriptor) -> bool {
+    // Without frames, a composite writes even those parts in bincode that prefer another codec.
+    let is_described = |part: &Descriptor| [FRAMED, part.codec].contains(&descriptor.codec);
+    descriptor.traced().is_none_or(Traced::passes_samples)
+        && descriptor.part_descriptors().iter().all(|it| is_described(it) && needs_no_check(it))
 }
 
 impl<M> fmt::Debug for Encoding<M> {

@@ -19,6 +19,7 @@ use serde::de::DeserializeOwned;
 
 use super::composite::{self, MadeOf};
 use super::guard::{Budget, with_share};
+use super::layout::Check;
 use super::macros::Linked;
 use super::shape::Shape;
 use super::{Bincode, Codec, CodecEntry, CodecFault, RemoteMessage};
@@ -32,6 +33,7 @@ pub(super) struct Writer<'a> {
     out: &'a mut Vec<u8>,
     /// The codec and the manifest of the previous part.
     previous: (&'a str, &'a str),
+    check: Option<Check>,
 }
 
 /// Reads the parts of a composite, which share the decoding budget of the whole input.
@@ -46,7 +48,12 @@ pub(super) struct Reader<'a> {
 
 impl<'a> Writer<'a> {
     pub(super) fn new(out: &'a mut Vec<u8>) -> Self {
-        Self { out, previous: ("", "") }
+        Self { out, previous: ("", ""), check: None }
+    }
+
+    /// Creates a writer that checks each part.
+    pub(super) fn checking(out: &'a mut Vec<u8>, check: Check) -> Self {
+        Self { check: Some(check.for_frame()), ..Self::new(out) }
     }
 
     pub(super) fn flag(&mut self, flag: bool) {
@@ -70,8 +77,13 @@ impl<'a> Writer<'a> {
         }
         let encoding = T::ENCODINGS.get(version).and_then(|formats| formats.first());
         let encoding = encoding.ok_or_else(|| CodecFault::encode("unknown version of a part"))?;
+        let check = self.check;
         self.encoded_part((encoding.codec(), encoding.manifest()), |out| {
-            encoding.encode(part, out).map_err(|error| error.fault)
+            let written = match check {
+                Some(check) => encoding.encode_checked(part, out, check),
+                None => encoding.encode(part, out),
+            };
+            written.map_err(|error| error.fault)
         })
     }
 

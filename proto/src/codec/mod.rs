@@ -39,7 +39,7 @@ pub use self::format::stored_format;
 use self::format::{Descriptor, Evolution};
 #[doc(hidden)]
 pub use self::framed::FRAMED;
-use self::layout::{Traceable, Traced};
+use self::layout::{Check, Traceable, Traced};
 pub use self::part::Part;
 #[doc(hidden)]
 pub use self::reading::ReadOptions;
@@ -83,6 +83,7 @@ mod registry;
 mod reply;
 mod shape;
 mod untyped;
+mod verdicts;
 mod wildcard;
 
 /// Returns whether `text` is a valid wire name, which is a format and a manifest, such as
@@ -238,10 +239,24 @@ pub trait Codec<M>: 'static {
     /// would use resources out of proportion to the input length.
     fn decode(bytes: &[u8]) -> Result<M, CodecFault>;
 
-    /// Like `encode`, but refuses a value that its own layout would misread.
+    /// Like `encode`, but refuses a value that its own type would misread.
     #[doc(hidden)]
     fn encode_checked(message: &M, out: &mut Vec<u8>, _: &Traced) -> Result<(), CodecFault> {
         Self::encode(message, out)
+    }
+
+    /// Like `encode_checked`, but also for a link, for a part, and for a type without a layout.
+    #[doc(hidden)]
+    fn encode_with_check(
+        message: &M,
+        out: &mut Vec<u8>,
+        traced: Option<&Traced>,
+        _: Check,
+    ) -> Result<(), CodecFault> {
+        match traced {
+            Some(traced) => Self::encode_checked(message, out, traced),
+            None => Self::encode(message, out),
+        }
     }
 }
 
@@ -381,6 +396,9 @@ impl CodecError {
 
 /// Encodes `message` in the preferred format of its type, and appends the bytes to `out`.
 ///
+/// Unlike a node, this function does not check that the type reads the bytes back as the same
+/// value.
+///
 /// # Errors
 /// Returns `CodecError` if the format cannot represent the message or the type's serialization code
 /// panics. `out` is then left unchanged.
@@ -388,33 +406,46 @@ pub fn encode<M: RemoteMessage>(message: &M, out: &mut Vec<u8>) -> Result<(), Co
     const { Encoding::new::<M::Codec>(M::MANIFEST, M::SCHEMA) }.encode(message, out)
 }
 
-/// Like [`Encoding::encode`], but also refuses a value that this build would misread. The check
-/// costs a lookup for each variant, so it is meant for stored values.
+/// Like [`Encoding::encode`], but for a value that may be stored. Refuses a value that this build
+/// would misread.
 #[doc(hidden)]
 pub fn encode_checked<M: RemoteMessage>(
     encoding: &Encoding<M>,
     message: &M,
     out: &mut Vec<u8>,
 ) -> Result<(), CodecError> {
-    let Descriptor { codec, manifest, .. } = *encoding.descriptor();
-    if codec == M::Codec::NAME && const { Descriptor::of::<M>() }.is_marked_in_vain() {
+    if encoding.codec() == M::Codec::NAME && const { Descriptor::of::<M>() }.is_marked_in_vain() {
         return Err(encoding
             .descriptor()
             .error(CodecFault::Encode(format::UNTRACEABLE.to_owned())));
     }
-    let traced = match M::MADE {
-        _ if (codec, manifest) != (M::Codec::NAME, M::MANIFEST) => None,
-        // A composite is traced as a whole, provided that its parts may be traced.
-        Some(_) if cfg!(panic = "unwind") => M::Codec::LAYOUT.and_then(Traceable::trace),
-        Some(_) => None,
-        None => const { Descriptor::of::<M>() }.traced(),
-    };
-    let Some(traced) = traced else { return encoding.encode(message, out) };
-    let start = out.len();
-    catch_panic(|| M::Codec::encode_checked(message, out, traced)).map_err(|fault| {
-        out.truncate(start);
-        CodecError { manifest, codec, fault }
-    })
+    encoding.encode_checked(message, out, Check::STORED)
+}
+
+/// Like [`encode_checked`], in the type's own codec and current version.
+#[doc(hidden)]
+pub fn encode_own<M: RemoteMessage>(message: &M, out: &mut Vec<u8>) -> Result<(), CodecError> {
+    match M::ENCODINGS {
+        [[.., unframed], ..] if M::MADE.is_some() => encode_checked(unframed, message, out),
+        _ => {
+            let own =
+                const { Encoding::new::<M::Codec>(M::MANIFEST, M::SCHEMA).evolving(M::EVOLUTION) };
+            encode_checked(&own, message, out)
+        }
+    }
+}
+
+/// Adds the field that bincode cannot read to the error of decoding this build's own `bytes`.
+#[doc(hidden)]
+#[must_use]
+pub fn name_unreadable_field<M: RemoteMessage>(mut error: CodecError, bytes: &[u8]) -> CodecError {
+    let is_own = (error.codec, error.manifest) == (M::Codec::NAME, M::MANIFEST);
+    let traced = const { Descriptor::of::<M>() }.traced().filter(|_| is_own);
+    let field = traced.and_then(|traced| traced.describe_opaque_part(bytes));
+    if let (CodecFault::Decode(reason), Some(field)) = (&mut error.fault, field) {
+        *reason = format!("{reason}; {}", shorten(field));
+    }
+    error
 }
 
 /// Runs the serialization or conversion code of a user's type, and converts a panic into a fault.

@@ -3,7 +3,9 @@
 //! Such a value is stored anyway if another program may be able to read it.
 
 use super::Registry;
-use crate::codec::{CodecError, DecodeError, RemoteMessage, decode_reply, decode_stored};
+use crate::codec::{
+    CodecError, DecodeError, RemoteMessage, decode_reply, decode_stored, name_unreadable_field,
+};
 use crate::diagnostic::{Code, Diagnostic, Subject, SubjectKind};
 
 impl Registry {
@@ -40,7 +42,7 @@ pub(crate) fn check_round_trip<M: RemoteMessage>(
         return Ok(());
     }
     match decode_reply::<M>(None, &format!("{codec}:{manifest}"), bytes) {
-        Err(DecodeError::Codec(error)) => Err(error),
+        Err(DecodeError::Codec(error)) => Err(name_unreadable_field::<M>(error, bytes)),
         _ => Ok(()),
     }
 }

@@ -23,6 +23,7 @@ pub(crate) fn encode_reply<R: RemoteMessage>(
     })
 }
 
+/// Encodes a message into the empty buffer `out`.
 #[inline(always)]
 pub(crate) fn encode_within<M: RemoteMessage>(
     message: &M,
@@ -30,7 +31,7 @@ pub(crate) fn encode_within<M: RemoteMessage>(
     limit: usize,
     out: &mut Vec<u8>,
 ) -> Result<(), SendFailure> {
-    chosen.encoding.encode(message, out).map_err(SendFailure::other)?;
+    chosen.encoding.encode_sent(message, out).map_err(SendFailure::other)?;
     if out.len() > limit {
         return Err(SendFailure::other(TellError::TooLarge { size: out.len(), limit }));
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::records::{Record, Records};
 use super::{Journal, JournalError};
-use crate::codec::{Codec, CodecEntry, DecodeError, RemoteMessage, encode};
+use crate::codec::{Codec, CodecEntry, DecodeError, RemoteMessage, encode_own};
 use crate::diagnostic::{Code, Diagnostic, Subject, SubjectKind};
 use crate::format::{self, LocalTypes, Usage};
 use crate::node::diagnostics::check_round_trip;
@@ -269,7 +269,7 @@ where
         // Earlier releases decode a snapshot with the type's own codec, whatever its format is.
         let (codec, state) = if core.has_earlier_members() {
             let mut state = Vec::new();
-            encode(&self.state, &mut state)?;
+            encode_own(&self.state, &mut state)?;
             (S::Codec::NAME, state)
         } else {
             core.encode_stored(&self.state)?

@@ -100,7 +100,7 @@ impl<T: RemoteMessage> StreamSender<T> {
     /// if the item cannot be encoded or is too large.
     pub async fn send(&mut self, item: &T) -> Result<(), StreamSendError> {
         self.scratch.clear();
-        self.encoding.encode(item, &mut self.scratch).map_err(TellError::from)?;
+        self.encoding.encode_sent(item, &mut self.scratch).map_err(TellError::from)?;
         loop {
             match self.encoded.try_send(&self.wire_name, &self.scratch) {
                 Err(StreamSendError::Full) => self.encoded.0.ready().await,

@@ -14,10 +14,9 @@ use serde::{Deserialize, Serialize};
 
 use self::read::FormatError;
 pub(super) use self::read::{ReadError, Reader};
-use self::write::Writer;
+pub(super) use self::write::{WriteError, Writer, has_omitted, take_omitted};
 use super::CodecFault;
 use super::guard::{Budget, Guard};
-use super::layout::Traced;
 
 /// The maximum size of an encoded message in bytes.
 pub(super) const MAX_BYTES: usize = 64 * 1024 * 1024;
@@ -103,18 +102,7 @@ pub(super) fn append<M: Serialize>(
     out: &mut Vec<u8>,
     limit: usize,
 ) -> Result<(), CodecFault> {
-    let result = message.serialize(&mut Writer { out, remaining: limit, limit, check: () });
-    result.map_err(|error| *error.0)
-}
-
-/// Like `append`, but fails on a variant that the type would read as another variant.
-pub(super) fn append_checked<M: Serialize>(
-    message: &M,
-    out: &mut Vec<u8>,
-    traced: &Traced,
-) -> Result<(), CodecFault> {
-    let limit = MAX_BYTES;
-    let result = message.serialize(&mut Writer { out, remaining: limit, limit, check: traced });
+    let result = message.serialize(&mut Writer::new(out, limit));
     result.map_err(|error| *error.0)
 }
 

@@ -14,6 +14,7 @@
 //!
 //! All numbers are little-endian.
 
+use std::cell::Cell;
 use std::fmt;
 
 use serde::ser::{
@@ -23,43 +24,44 @@ use serde::ser::{
 
 use super::{U16, U32, U64, U128};
 use crate::codec::CodecFault;
-use crate::codec::layout::Traced;
 
 /// A serializer that appends to a buffer, up to a size limit.
-pub(super) struct Writer<'a, C> {
-    pub(super) out: &'a mut Vec<u8>,
+pub(in crate::codec) struct Writer<'a> {
+    pub(in crate::codec) out: &'a mut Vec<u8>,
     /// The number of bytes that may still be written.
-    pub(super) remaining: usize,
+    remaining: usize,
     /// The size limit in bytes, which is the initial value of `remaining`.
-    pub(super) limit: usize,
-    pub(super) check: C,
+    limit: usize,
 }
 
-/// The check of each variant that is written. Tells use `()`, which costs nothing.
-pub(super) trait VariantCheck {
-    /// Returns whether the variant would be read as another variant.
-    fn is_misread(&self, enum_name: &str, index: u32, variant: &str) -> bool;
+thread_local! {
+    /// Whether a struct has left out a field. The flag is not part of the writer, so that it
+    /// reaches a link through any codec that writes bincode. A stale flag costs a needless check.
+    static HAS_OMITTED: Cell<bool> = const { Cell::new(false) };
 }
 
-impl VariantCheck for () {
-    #[inline(always)]
-    fn is_misread(&self, _: &str, _: u32, _: &str) -> bool {
-        false
-    }
+/// Returns whether this thread has left out a field since the last call of [`take_omitted`].
+#[inline(always)]
+pub(in crate::codec) fn has_omitted() -> bool {
+    HAS_OMITTED.get()
 }
 
-impl VariantCheck for &Traced {
-    fn is_misread(&self, enum_name: &str, index: u32, variant: &str) -> bool {
-        self.misreads(enum_name, index, variant)
-    }
+/// Like [`has_omitted`], but also clears the flag.
+pub(in crate::codec) fn take_omitted() -> bool {
+    HAS_OMITTED.replace(false)
 }
 
 /// An encoding error. The error is boxed to fit a machine word, because the result of every field
 /// reserves space for the error.
 #[derive(Debug)]
-pub(super) struct WriteError(pub(super) Box<CodecFault>);
+pub(in crate::codec) struct WriteError(pub(in crate::codec) Box<CodecFault>);
 
-impl<C: VariantCheck> Writer<'_, C> {
+impl<'a> Writer<'a> {
+    #[inline]
+    pub(in crate::codec) fn new(out: &'a mut Vec<u8>, limit: usize) -> Self {
+        Self { out, remaining: limit, limit }
+    }
+
     #[inline]
     fn write(&mut self, bytes: &[u8]) -> Result<(), WriteError> {
         match self.remaining.checked_sub(bytes.len()) {
@@ -84,17 +86,12 @@ impl<C: VariantCheck> Writer<'_, C> {
         }
     }
 
-    #[inline(always)]
-    fn write_variant(&mut self, name: &str, index: u32, variant: &str) -> Result<(), WriteError> {
-        if self.check.is_misread(name, index, variant) {
-            return Err(follows_skipped_variant(name, variant));
-        }
-        self.write_varint(index.into())
-    }
-
     /// Writes the length of a list or a map.
     #[inline]
-    fn write_length(&mut self, length: Option<usize>) -> Result<(), WriteError> {
+    pub(in crate::codec) fn write_length(
+        &mut self,
+        length: Option<usize>,
+    ) -> Result<(), WriteError> {
         match length {
             Some(length) => self.write_varint(length as u64),
             None => Err(unknown_length()),
@@ -113,14 +110,6 @@ fn unknown_length() -> WriteError {
         "the length of a list or map must be known in advance, which the serde attribute \
          `flatten` prevents",
     )))
-}
-
-#[cold]
-fn follows_skipped_variant(name: &str, variant: &str) -> WriteError {
-    WriteError(Box::new(CodecFault::Encode(format!(
-        "`{name}::{variant}` would be read as another variant, because it follows a variant with \
-         `#[serde(skip)]`; move the skipped variant to the end"
-    ))))
 }
 
 /// Zigzag-encodes an integer: 0, -1, 1, -2, 2, … become 0, 1, 2, 3, 4, …
@@ -156,7 +145,7 @@ macro_rules! fixed_width {
     )*};
 }
 
-impl<C: VariantCheck> Serializer for &mut Writer<'_, C> {
+impl Serializer for &mut Writer<'_> {
     type Ok = ();
     type Error = WriteError;
     type SerializeSeq = Self;
@@ -230,11 +219,11 @@ impl<C: VariantCheck> Serializer for &mut Writer<'_, C> {
     #[inline]
     fn serialize_unit_variant(
         self,
-        name: &'static str,
+        _: &'static str,
         variant: u32,
-        variant_name: &'static str,
+        _: &'static str,
     ) -> Result<(), WriteError> {
-        self.write_variant(name, variant, variant_name)
+        self.write_varint(variant.into())
     }
 
     #[inline]
@@ -249,12 +238,12 @@ impl<C: VariantCheck> Serializer for &mut Writer<'_, C> {
     #[inline]
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
         self,
-        name: &'static str,
+        _: &'static str,
         variant: u32,
-        variant_name: &'static str,
+        _: &'static str,
         value: &T,
     ) -> Result<(), WriteError> {
-        self.write_variant(name, variant, variant_name)?;
+        self.write_varint(variant.into())?;
         value.serialize(self)
     }
 
@@ -277,12 +266,12 @@ impl<C: VariantCheck> Serializer for &mut Writer<'_, C> {
     #[inline]
     fn serialize_tuple_variant(
         self,
-        name: &'static str,
+        _: &'static str,
         variant: u32,
-        variant_name: &'static str,
+        _: &'static str,
         _: usize,
     ) -> Result<Self, WriteError> {
-        self.write_variant(name, variant, variant_name)?;
+        self.write_varint(variant.into())?;
         Ok(self)
     }
 
@@ -317,7 +306,7 @@ impl<C: VariantCheck> Serializer for &mut Writer<'_, C> {
 /// Implements serde's compound serializers, which write their elements consecutively.
 macro_rules! impl_compound {
     ($($compound:ident: $part:ident,)*) => {$(
-        impl<C: VariantCheck> $compound for &mut Writer<'_, C> {
+        impl $compound for &mut Writer<'_> {
             type Ok = ();
             type Error = WriteError;
 
@@ -343,7 +332,7 @@ impl_compound! {
 
 macro_rules! impl_named_compound {
     ($($compound:ident,)*) => {$(
-        impl<C: VariantCheck> $compound for &mut Writer<'_, C> {
+        impl $compound for &mut Writer<'_> {
             type Ok = ();
             type Error = WriteError;
 
@@ -357,6 +346,12 @@ macro_rules! impl_named_compound {
             }
 
             #[inline]
+            fn skip_field(&mut self, _: &'static str) -> Result<(), WriteError> {
+                HAS_OMITTED.set(true);
+                Ok(())
+            }
+
+            #[inline]
             fn end(self) -> Result<(), WriteError> {
                 Ok(())
             }
@@ -366,7 +361,7 @@ macro_rules! impl_named_compound {
 
 impl_named_compound! { SerializeStruct, SerializeStructVariant, }
 
-impl<C: VariantCheck> SerializeMap for &mut Writer<'_, C> {
+impl SerializeMap for &mut Writer<'_> {
     type Ok = ();
     type Error = WriteError;
 

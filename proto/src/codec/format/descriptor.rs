@@ -125,6 +125,11 @@ impl Descriptor {
         cfg!(panic = "unwind") && self.traceable.is_some() && self.traced().is_none()
     }
 
+    /// Returns whether the codec and the manifest allow the type to have a layout.
+    pub(in crate::codec) const fn may_have_layout(&self) -> bool {
+        self.traceable.is_some()
+    }
+
     /// Returns this descriptor as if the type declared `evolve`, because another build does.
     #[must_use]
     pub fn marked_if(self, is_marked: bool) -> Self {

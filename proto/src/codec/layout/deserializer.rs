@@ -14,14 +14,17 @@ use serde::de::{
     VariantAccess, Visitor,
 };
 
+use super::check::{Check, Reread, reread};
 use super::scalar::{Scalar, Value};
 use super::{MAX_DEPTH, Traced};
 use crate::codec::CodecFault;
-use crate::codec::bincode::append_checked;
 
 /// A type whose layout can be traced, and into which values can be converted.
 #[derive(Debug, Clone, Copy)]
-pub struct Traceable(Run);
+pub struct Traceable {
+    run: Run,
+    pub(super) reread: Reread,
+}
 
 /// Deserializes a value, and encodes the value into the output if there is one.
 type Run = fn(Erased<'_, '_>, Option<Output<'_>>) -> Result<Result<(), CodecFault>, Stop>;
@@ -94,16 +97,18 @@ pub(super) const STOP: Stop = Stop { missing_field: None };
 
 impl Traceable {
     pub(in crate::codec) const fn of<M: Serialize + DeserializeOwned>() -> Self {
-        Self(|input, output| {
+        let run: Run = |input, output| {
             let value = M::deserialize(input)?;
-            Ok(output.map_or(Ok(()), |output| append_checked(&value, output.bytes, output.traced)))
-        })
+            let Some(Output { traced, bytes }) = output else { return Ok(Ok(())) };
+            Ok(Check::STORED.append(&value, bytes, Some(traced)))
+        };
+        Self { run, reread: reread::<M> }
     }
 
     /// Returns a key for caches. Types with the same key have the same code, and thus the same
     /// layout.
     pub(super) fn key(self) -> usize {
-        self.0 as usize
+        self.run as usize
     }
 
     pub(super) fn run(
@@ -111,7 +116,7 @@ impl Traceable {
         source: &mut dyn Source<'_>,
         output: Option<Output<'_>>,
     ) -> Result<Result<(), CodecFault>, Stop> {
-        (self.0)(Erased { source, newtypes: 0 }, output)
+        (self.run)(Erased { source, newtypes: 0 }, output)
     }
 }
 

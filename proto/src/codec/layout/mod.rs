@@ -11,6 +11,10 @@
 //! |---|---|
 //! | `trace` | Finds the layout of a type through its `Deserialize` |
 //! | `text` | Prints and parses layouts |
+//! | `serializer` | Writes a value, and notes where it disagrees with its layout |
+//! | `check` | Refuses a value that its own type would read as another value |
+//! | `sample` | Finds the types whose values need no check |
+//! | `locate` | Names the opaque part of a value that cannot be decoded |
 //! | `compare` | Matches the fields and variants of two layouts |
 //! | `mapping` | Turns the comparison into the steps of a conversion |
 //! | `rewrite` | Runs these steps on the writer's bytes, without a Rust type |
@@ -24,17 +28,21 @@
 //! A writer's layout is untrusted input. Its size and depth are limited, and the work of every step
 //! is proportional to the size of its input.
 
+mod check;
 mod compare;
 mod deserializer;
 #[cfg(feature = "json")]
 mod json;
 mod kept;
+mod locate;
 mod mapping;
 mod outline;
 mod predict;
 mod replay;
 mod rewrite;
+mod sample;
 mod scalar;
+mod serializer;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -43,6 +51,7 @@ mod unknown;
 
 use std::collections::BTreeSet;
 
+pub(super) use self::check::Check;
 pub(super) use self::compare::{Matching, OpaqueParts, Rules};
 pub use self::deserializer::Traceable;
 #[cfg(feature = "json")]

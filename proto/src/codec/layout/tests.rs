@@ -169,21 +169,6 @@ fn type_that_panics_or_needs_names_has_no_layout() {
 }
 
 #[test]
-fn variant_after_skipped_variant_is_detected() {
-    #[derive(Serialize, Deserialize)]
-    enum Phase {
-        Open,
-        #[serde(skip)]
-        Draft,
-        Paid,
-    }
-    let traced = Traceable::of::<Vec<Phase>>().trace().unwrap();
-    assert!(traced.misreads("Phase", 2, "Paid"));
-    assert!(!traced.misreads("Phase", 0, "Open"));
-    assert!(!traced.misreads("Other", 2, "Paid"));
-}
-
-#[test]
 fn malformed_and_oversized_texts_are_rejected() {
     let nested = |depth| format!("{}u8{}", "seq(".repeat(depth), ")".repeat(depth));
     assert!(Layout::parse(&nested(MAX_DEPTH)).is_some());

@@ -8,7 +8,7 @@
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use super::deserializer::{Container, Request, STOP, Source, Stop};
 use super::scalar::{Scalar, Value};
@@ -23,16 +23,10 @@ pub struct Traced {
     pub(in crate::codec) layout: Arc<Layout>,
     text: String,
     hash: u64,
-    enums: Vec<TracedEnum>,
     /// The index of the variant with `#[serde(other)]`, for each enum that has one.
     pub(super) catch_alls: BTreeMap<NodeId, usize>,
     opaque: Option<String>,
-}
-
-#[derive(Debug)]
-struct TracedEnum {
-    name: &'static str,
-    node: NodeId,
+    pub(super) passes_samples: OnceLock<bool>,
 }
 
 impl Traceable {
@@ -71,20 +65,6 @@ impl Traced {
         self.opaque.as_deref()
     }
 
-    /// Returns whether a variant that is written with `index` would be read as another variant.
-    /// serde counts skipped variants when it writes, but not when it reads.
-    pub(in crate::codec) fn misreads(&self, enum_name: &str, index: u32, variant: &str) -> bool {
-        // Different enums can share a name.
-        let candidates = self.enums.iter().filter(|traced| traced.name == enum_name);
-        let mut candidates = candidates.map(|traced| match self.layout.node(traced.node) {
-            Node::Enum(variants) => &variants[..],
-            _ => &[],
-        });
-        let is_variant = |member: &Member| member.is_named(variant);
-        !candidates.clone().any(|variants| variants.get(index as usize).is_some_and(is_variant))
-            && candidates.any(|variants| variants.iter().any(is_variant))
-    }
-
     /// Traces the type again, and returns the struct and the index of each field that may be
     /// missing. A field that no probe reaches counts as having a default.
     pub(super) fn find_defaults(&self) -> Option<BTreeSet<(NodeId, usize)>> {
@@ -97,7 +77,6 @@ impl Traced {
 struct Tracer {
     traceable: Traceable,
     nodes: Vec<Node>,
-    enums: Vec<TracedEnum>,
     catch_alls: BTreeMap<NodeId, usize>,
     /// The fields that may be missing, if they are wanted.
     defaults: Option<BTreeSet<(NodeId, usize)>>,
@@ -131,7 +110,6 @@ impl Tracer {
         Self {
             traceable,
             nodes: Vec::new(),
-            enums: Vec::new(),
             catch_alls: BTreeMap::new(),
             defaults: None,
             path: Vec::new(),
@@ -147,7 +125,7 @@ impl Tracer {
         let mut tracer = Self::new(traceable);
         tracer.node()?;
         tracer.nodes.first().filter(|root| **root != Node::Scalar(Scalar::Opaque))?;
-        let Self { enums, catch_alls, opaque, .. } = tracer;
+        let Self { catch_alls, opaque, .. } = tracer;
         let layout = Arc::new(Layout { nodes: tracer.nodes });
         let text = layout.to_text()?;
         Some(Traced {
@@ -155,9 +133,9 @@ impl Tracer {
             layout,
             hash: layout_hash(&text),
             text,
-            enums,
             catch_alls,
             opaque,
+            passes_samples: OnceLock::new(),
         })
     }
 
@@ -228,7 +206,6 @@ impl Tracer {
                     variants.iter().position(|variant| variant.identifier == Some(identifier))
                 });
                 self.catch_alls.extend(catch_all.map(|index| (id, index)));
-                self.enums.push(TracedEnum { name: request.name, node: id });
                 Node::Enum(self.members(variants)?)
             }
         })
@@ -514,7 +491,7 @@ const MAX_ATTEMPTS: usize = 200;
 const MAX_REQUESTS: usize = 1 << 20;
 const MAX_SAMPLE_DEPTH: usize = 16;
 /// Strings that common types accept: numbers, times, addresses and versions.
-const TEXTS: [&str; 11] = [
+pub(super) const TEXTS: [&str; 11] = [
     "1",
     "2000-01-01T00:00:00Z",
     "2000-01-01",
@@ -528,4 +505,4 @@ const TEXTS: [&str; 11] = [
     "00000000-0000-0000-0000-000000000000",
 ];
 /// Byte strings with the lengths of common IDs and digests.
-const BYTE_STRINGS: [&[u8]; 4] = [&[1; 16], &[1; 32], &[1; 12], &[1; 20]];
+pub(super) const BYTE_STRINGS: [&[u8]; 4] = [&[1; 16], &[1; 32], &[1; 12], &[1; 20]];

@@ -262,6 +262,6 @@ pub(crate) fn transcode<S: RemoteMessage>(
     let encoding = state_encodings::<S>()
         .find(|encoding| format::is_listed(accepted, encoding.codec(), encoding.manifest()))?;
     let mut bytes = Vec::new();
-    encoding.encode(&stored.decode(core).ok()?, &mut bytes).ok()?;
+    crate::codec::encode_checked(encoding, &stored.decode(core).ok()?, &mut bytes).ok()?;
     Some((encoding.descriptor().format(), bytes).into())
 }

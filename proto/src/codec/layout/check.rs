@@ -1,0 +1,130 @@
+//! The checked writer, which refuses a value that its own type would read as another value.
+//!
+//! A disagreement between a value and its layout is often harmless, so the writer then decodes its
+//! output, and compares both values. Comparing their bytes would not do, because a misread value
+//! can encode to the same bytes.
+
+#[cfg(test)]
+mod tests;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::Traced;
+use super::replay::describe_path;
+use super::serializer::{Cause, Digest, Disagreement, Walker};
+use crate::codec::bincode::Values;
+use crate::codec::{CodecFault, catch_panic, shorten};
+
+/// The circumstances under which a value is written.
+#[derive(Debug, Clone, Copy)]
+pub struct Check {
+    /// Whether a value that its own type cannot decode is written anyway. A store decides that
+    /// itself, because another program may be able to read the value.
+    allows_undecodable: bool,
+    /// Whether further parts of a composite follow, so that the input does not end with the value.
+    is_followed: bool,
+}
+
+/// Decodes a value from the bytes, and writes the value again.
+pub(super) type Reread = fn(&[u8], &mut Walker<'_>) -> Result<Digest, CodecFault>;
+type Walk<'a> = &'a dyn Fn(&mut Walker<'_>) -> Result<Digest, CodecFault>;
+
+impl Check {
+    pub(in crate::codec) const SENT: Self = Self { allows_undecodable: false, is_followed: false };
+    pub(in crate::codec) const STORED: Self = Self { allows_undecodable: true, ..Self::SENT };
+
+    /// Returns the check for a part of this value, in a composite without frames.
+    pub(in crate::codec) fn for_part(self, is_last: bool) -> Self {
+        Self { is_followed: self.is_followed || !is_last, ..self }
+    }
+
+    /// Returns the check for a part that is decoded from its own frame.
+    pub(in crate::codec) fn for_frame(self) -> Self {
+        Self { is_followed: false, ..self }
+    }
+
+    /// Appends `value` in bincode. Without a layout, only omitted fields and the depth are checked.
+    pub(in crate::codec) fn append<M: Serialize + DeserializeOwned>(
+        self,
+        value: &M,
+        out: &mut Vec<u8>,
+        traced: Option<&Traced>,
+    ) -> Result<(), CodecFault> {
+        self.append_erased(&|walker| walker.walk(value), reread::<M>, out, traced)
+    }
+
+    fn append_erased(
+        self,
+        walk: Walk<'_>,
+        reread: Reread,
+        out: &mut Vec<u8>,
+        traced: Option<&Traced>,
+    ) -> Result<(), CodecFault> {
+        let start = out.len();
+        let mut walker = Walker::new(out, traced.map(|traced| &*traced.layout));
+        walk(&mut walker)?;
+        let Some(disagreement) = walker.disagreement else { return Ok(()) };
+        let cause = disagreement.cause;
+        let refusal = disagreement.describe();
+        let is_accepted = match self.digest_of_read(reread, out.split_at(start).1) {
+            Some(read) => read == walk(&mut Walker::digesting(&mut Vec::new()))?,
+            // The rest of a composite, or another build's variant, could complete the value.
+            None if self.is_followed && cause > Cause::Opaque => false,
+            None if matches!(cause, Cause::Variant { .. }) => false,
+            // A type without a layout may never be meant to be decoded.
+            None => self.allows_undecodable || traced.is_none(),
+        };
+        if is_accepted { Ok(()) } else { Err(CodecFault::Encode(shorten(refusal))) }
+    }
+
+    /// Returns the digest of the value that `bytes` are read as, or `None` if they are refused.
+    fn digest_of_read(self, reread: Reread, bytes: &[u8]) -> Option<Digest> {
+        let read =
+            |bytes: &[u8]| catch_panic(|| reread(bytes, &mut Walker::digesting(&mut Vec::new())));
+        // A type that tolerates the end of its input would take the bytes of the next part.
+        let stops_in_time = || {
+            read(&[bytes, &PADDING].concat()) == Err(CodecFault::Trailing { extra: PADDING.len() })
+        };
+        read(bytes).ok().filter(|_| !self.is_followed || stops_in_time())
+    }
+}
+
+pub(super) fn reread<M: Serialize + DeserializeOwned>(
+    bytes: &[u8],
+    walker: &mut Walker<'_>,
+) -> Result<Digest, CodecFault> {
+    walker.walk(&Values::decode(bytes, |values| values.read::<M>())?)
+}
+
+impl Disagreement<'_> {
+    fn describe(mut self) -> String {
+        self.path.reverse();
+        let subject = describe_path(&self.path);
+        match self.cause {
+            Cause::Opaque => format!("{subject} {UNREADABLE}"),
+            Cause::Name => format!(
+                "{subject} is written where its type reads something else; check the serde \
+                 attributes `skip_serializing` and `skip_deserializing`"
+            ),
+            Cause::Kind => format!(
+                "{subject} is written as another kind of value than its type reads; check that \
+                 `serialize_with` and `deserialize_with` agree"
+            ),
+            Cause::Omitted => format!(
+                "{subject} is left out, but bincode reads every field; remove the serde attribute \
+                 `skip_serializing_if` or `skip_serializing`"
+            ),
+            Cause::Variant { name, variant } => format!(
+                "in {subject}, `{name}::{variant}` would be read as another variant, because it \
+                 follows a variant with `#[serde(skip)]`; move the skipped variant to the end"
+            ),
+        }
+    }
+}
+
+/// What an error says about an opaque part.
+pub(super) const UNREADABLE: &str = "is not read back from bincode as it was written; a type such \
+                                     as `serde_json::Value` needs a self-describing codec";
+/// Bytes that nearly every type can read as a further field.
+const PADDING: [u8; 64] = [0; 64];
