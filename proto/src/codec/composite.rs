@@ -26,7 +26,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use self::container::{Container, Formats, Part};
+use self::container::{Codecs, Container, Part};
 pub use self::name::{MADE, spelled};
 use self::name::{NAME_BYTES, Name, composite_name, name_as_str};
 use super::bincode::{ReadError, Values};
@@ -54,7 +54,7 @@ trait Composite: Part + Container {
 
     /// Builds the composite from a reply that has the type of a part.
     const FROM_PART: FromPart<Self>;
-    const FORMATS: Formats;
+    const CODECS: Codecs;
 
     /// Appends the message to `out`, with the parts encoded in the given versions.
     fn write(
@@ -67,10 +67,10 @@ trait Composite: Part + Container {
     /// Returns whether a peer accepts the parts in the given versions.
     fn parts_accepted(versions: [usize; 2], accepts: Accepts<'_>) -> bool;
 
-    /// Returns whether a peer accepts the parts in their preferred formats.
+    /// Returns whether a peer accepts the parts in their preferred codecs.
     fn framed_parts_accepted(versions: [usize; 2], accepts: Accepts<'_>) -> bool;
 
-    /// Appends the descriptors of the parts in the given versions and their preferred formats.
+    /// Appends the descriptors of the parts in the given versions and their preferred codecs.
     fn list_parts(versions: [usize; 2], out: &mut Vec<Descriptor>);
 
     /// Returns the versions that can be decoded.
@@ -118,7 +118,7 @@ macro_rules! composite {
             };
 
             const FROM_PART: FromPart<Self> = $from_part;
-            const FORMATS: Formats = Formats::Builtin$(.and(Formats::of::<$part>()))*;
+            const CODECS: Codecs = Codecs::Builtin$(.and(Codecs::of::<$part>()))*;
 
             fn write(
                 &self,
@@ -249,7 +249,7 @@ pub struct MadeOf<M: 'static> {
     decodable_versions: fn() -> Vec<DecodableVersion<M>>,
     decode: DecodeNamed<M>,
     pub(super) from_part: FromPart<M>,
-    formats: Formats,
+    codecs: Codecs,
     /// Appends the framed content of the version with the given index.
     pub(super) write_framed: fn(&M, usize, &mut Writer<'_>) -> Result<(), CodecFault>,
     pub(super) read_framed: fn(&mut Reader<'_>) -> Result<M, CodecFault>,
@@ -269,7 +269,7 @@ const fn composite_support<M: Composite>() -> MadeOf<M> {
         decodable_versions: M::decodable_versions,
         decode: decode_named,
         from_part: M::FROM_PART,
-        formats: M::FORMATS,
+        codecs: M::CODECS,
         write_framed: |message, index, out| {
             message.write_framed(part_versions(index, M::PART_VERSIONS), out)
         },
@@ -281,9 +281,9 @@ const fn composite_support<M: Composite>() -> MadeOf<M> {
 }
 
 impl<M: RemoteMessage> MadeOf<M> {
-    /// Returns whether any part prefers a format other than bincode.
+    /// Returns whether any part prefers a codec other than bincode.
     pub(super) fn is_framed(&self) -> bool {
-        self.formats.is_framed()
+        self.codecs.is_framed()
     }
 
     /// Makes errors show the parts of this type.
@@ -294,10 +294,10 @@ impl<M: RemoteMessage> MadeOf<M> {
     }
 }
 
-/// Encodes a value that outlives this process or this build, and returns the name of the format.
+/// Encodes a value that outlives this process or this build, and returns the name of the codec.
 ///
 /// The result differs from that of [`encode`](super::encode) only for a composite, whose parts get
-/// their own formats. Earlier releases can read a composite in JSON, but not a framed composite, so
+/// their own codecs. Earlier releases can read a composite in JSON, but not a framed composite, so
 /// `may_frame` is asked first.
 ///
 /// # Errors
@@ -316,13 +316,13 @@ pub fn encode_stored<M: RemoteMessage>(
     let fits_json = || catch_panic(|| Ok((composite.fits_json)(message))) == Ok(true);
     #[cfg(not(feature = "json"))]
     let fits_json = || false;
-    let in_json = composite.in_json.filter(|_| composite.formats == Formats::Json && fits_json());
+    let in_json = composite.in_json.filter(|_| composite.codecs == Codecs::Json && fits_json());
     let encoding = in_json.or_else(|| M::ENCODINGS.first()?.first().filter(|_| may_frame()));
     let Some(encoding) = encoding else { return own(out) };
     super::encode_checked(encoding, message, out).map(|()| encoding.codec())
 }
 
-/// Decodes a value that this build has encoded with [`encode_stored`], in the format `codec`.
+/// Decodes a value that this build has encoded with [`encode_stored`], in `codec`.
 /// Returns `None` if the value cannot be decoded.
 #[doc(hidden)]
 pub fn decode_stored<M: RemoteMessage>(codec: &str, bytes: &[u8]) -> Option<M> {
@@ -501,8 +501,7 @@ fn version<M: Composite>(index: usize) -> Result<&'static DecodableVersion<M>, C
     version.ok_or_else(|| CodecFault::decode("unknown version of the composite message"))
 }
 
-/// The codec for the framed format. `AT` indexes the sendable versions, and the decoder reads all
-/// versions.
+/// The framed codec. `AT` indexes the sendable versions, and the decoder reads all versions.
 struct Framed<const AT: usize>;
 
 impl<M: Composite, const AT: usize> Codec<M> for Framed<AT> {
@@ -582,9 +581,9 @@ impl<M: Composite, const AT: usize> SendableVersion<M, AT> {
         Encoding::new::<Framed<AT>>(Self::NAME, None)
             .into_framed(parts, Framed::<AT>::encode_with_check)
     };
-    /// The formats of the version in order of preference. Every release decodes the last format.
-    const FORMATS: &'static [Encoding<M>] =
-        if M::FORMATS.is_framed() { &[Self::FRAMED, Self::ENCODING] } else { &[Self::ENCODING] };
+    /// The encodings of the version in order of preference. Every release decodes the last one.
+    const ENCODINGS: &'static [Encoding<M>] =
+        if M::CODECS.is_framed() { &[Self::FRAMED, Self::ENCODING] } else { &[Self::ENCODING] };
     #[cfg(feature = "json")]
     const JSON_ENTRY: fn(&'static str) -> CodecEntry =
         |name| CodecEntry::reading::<M, JsonVersion<AT>, ()>(name, ORIGIN);
@@ -605,13 +604,13 @@ impl<M: Composite> AllVersions<M> {
     const ENTRIES: [fn(&'static str) -> CodecEntry; MAX_VERSIONS] = each_version!(ENTRY);
     #[cfg(feature = "json")]
     const JSON_ENTRIES: [fn(&'static str) -> CodecEntry; MAX_VERSIONS] = each_version!(JSON_ENTRY);
-    const LISTS: [&'static [Encoding<M>]; MAX_VERSIONS] = each_version!(FORMATS);
+    const LISTS: [&'static [Encoding<M>]; MAX_VERSIONS] = each_version!(ENCODINGS);
     const ALL: &'static [&'static [Encoding<M>]] = &Self::LISTS;
     #[cfg(feature = "json")]
     const IN_JSON: &'static Encoding<M> = &Encoding::new::<CompositeJson>(M::MANIFEST, None);
     /// The encodings of a type without older versions. Most types have none, and this constant
     /// avoids compiling code for the unused versions.
-    const SINGLE_VERSION: &'static [&'static [Encoding<M>]] = &[SendableVersion::<M, 0>::FORMATS];
+    const SINGLE_VERSION: &'static [&'static [Encoding<M>]] = &[SendableVersion::<M, 0>::ENCODINGS];
 }
 
 const fn encodings<M: Composite>() -> &'static [&'static [Encoding<M>]] {
@@ -630,13 +629,13 @@ const fn sendable_versions<T: RemoteMessage>() -> usize {
     count
 }
 
-/// Returns the first part encoder among the formats of a version.
-const fn part_encoder<T: 'static>(mut formats: &[Encoding<T>]) -> Option<Write<T>> {
-    while let Some((format, others)) = formats.split_first() {
-        if format.part().is_some() {
-            return format.part();
+/// Returns the first part encoder among the codecs of a version.
+const fn part_encoder<T: 'static>(mut encodings: &[Encoding<T>]) -> Option<Write<T>> {
+    while let Some((encoding, others)) = encodings.split_first() {
+        if encoding.part().is_some() {
+            return encoding.part();
         }
-        formats = others;
+        encodings = others;
     }
     None
 }
@@ -655,7 +654,7 @@ fn write<T: Part>(
         }
         return Ok(());
     }
-    let write = match T::ENCODINGS.get(version).and_then(|formats| part_encoder(formats)) {
+    let write = match T::ENCODINGS.get(version).and_then(|encodings| part_encoder(encodings)) {
         Some(write) if version > 0 => write,
         _ => Bincode::encode,
     };
@@ -669,7 +668,7 @@ fn checked<T: Part>(version: usize) -> Option<(WriteChecked<T>, Option<&'static 
         return Some((encoding.checked?, encoding.descriptor().traced()));
     }
     // A part that has only other codecs is still written in bincode for earlier releases.
-    if const { cfg!(panic = "unwind") && Formats::of::<T>().is_framed() } {
+    if const { cfg!(panic = "unwind") && Codecs::of::<T>().is_framed() } {
         let write: WriteChecked<T> = Bincode::encode_with_check;
         return (version == 0).then(|| (write, Traceable::of::<T>().trace()));
     }
@@ -677,13 +676,13 @@ fn checked<T: Part>(version: usize) -> Option<(WriteChecked<T>, Option<&'static 
 }
 
 fn is_accepted<T: RemoteMessage>(version: usize, accepts: Accepts<'_>) -> bool {
-    let formats = T::ENCODINGS.get(version).copied().unwrap_or_default();
-    formats.iter().any(|format| format.is_accepted(accepts))
+    let encodings = T::ENCODINGS.get(version).copied().unwrap_or_default();
+    encodings.iter().any(|encoding| encoding.is_accepted(accepts))
 }
 
 fn is_preferred_accepted<T: RemoteMessage>(version: usize, accepts: Accepts<'_>) -> bool {
-    let preferred = T::ENCODINGS.get(version).and_then(|formats| formats.first());
-    preferred.is_some_and(|format| format.is_accepted(accepts))
+    let preferred = T::ENCODINGS.get(version).and_then(|encodings| encodings.first());
+    preferred.is_some_and(|encoding| encoding.is_accepted(accepts))
 }
 
 const fn manifest<T: RemoteMessage>(version: usize) -> &'static str {

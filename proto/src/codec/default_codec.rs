@@ -9,10 +9,10 @@ use super::{Codec, CodecFault, Part};
 
 /// The bincode 2 codec: little-endian, with variable-length integers and messages of up to 64 MiB.
 ///
-/// Bincode is the default format, intended for Rust programs that share their message types. Few
+/// Bincode is the default codec, intended for Rust programs that share their message types. Few
 /// libraries exist for other languages.
 ///
-/// The format is compact and fast, because it contains no names. Links and stores describe each
+/// The codec is compact and fast, because it contains no names. Links and stores describe each
 /// type's layout once instead, so a build with a changed type reads a value by name or refuses it.
 /// The serde attributes `flatten`, `tag`, `untagged` and `skip_serializing_if`, and `skip` on any
 /// but the last variants, require a self-describing codec. A node refuses to send or store a

@@ -1,6 +1,6 @@
-//! Message encodings: the encoder for a single version and format of a message type.
+//! Message encodings: the encoder for a single version and codec of a message type.
 //!
-//! An encoder is a function pointer with the format and version erased. A list of encodings can
+//! An encoder is a function pointer with the codec and version erased. A list of encodings can
 //! therefore be a constant, and choosing an encoding for a peer does not allocate.
 
 use std::fmt;
@@ -13,7 +13,7 @@ use super::part::Write;
 use super::verdicts::Slot;
 use super::{Codec, CodecError, CodecFault, RemoteMessage, catch_panic};
 
-/// An encoder for messages of type `M`, for a single manifest and format.
+/// An encoder for messages of type `M`, for a single manifest and codec.
 ///
 /// [`remote_messages!`](crate::remote_messages) lists the encodings of a type in
 /// [`RemoteMessage::ENCODINGS`](super::RemoteMessage::ENCODINGS).
@@ -30,14 +30,14 @@ pub struct Encoding<M> {
 pub(super) type WriteChecked<M> =
     fn(&M, &mut Vec<u8>, Option<&Traced>, Check) -> Result<(), CodecFault>;
 
-/// A predicate that returns whether a peer accepts a given format, manifest and schema hash.
+/// A predicate that returns whether a peer accepts a given codec, manifest and schema hash.
 pub(crate) type Accepts<'a> = &'a dyn Fn(&str, &str, Option<u64>) -> bool;
 /// A predicate that returns whether a peer accepts all parts of a composite.
 #[doc(hidden)]
 pub type AreTaken = fn(Accepts<'_>) -> bool;
 
 impl<M: 'static> Encoding<M> {
-    /// Creates an encoding of `M` itself, without version conversion, in the format `C`.
+    /// Creates an encoding of `M` itself, without version conversion, in the codec `C`.
     #[must_use]
     pub const fn new<C: Codec<M>>(manifest: &'static str, schema: Option<u64>) -> Self {
         let part = match C::PART {
@@ -128,7 +128,7 @@ impl<M: 'static> Encoding<M> {
         self.descriptor.manifest
     }
 
-    /// Returns the name of the format.
+    /// Returns the name of the codec.
     #[must_use]
     pub const fn codec(&self) -> &'static str {
         self.descriptor.codec
@@ -146,7 +146,7 @@ impl<M: 'static> Encoding<M> {
     /// back as the same value.
     ///
     /// # Errors
-    /// Returns `CodecError` if the format cannot represent the message or the type's code panics.
+    /// Returns `CodecError` if the codec cannot represent the message or the type's code panics.
     /// `out` is then left unchanged.
     #[inline]
     pub fn encode(&self, message: &M, out: &mut Vec<u8>) -> Result<(), CodecError> {

@@ -1,6 +1,6 @@
 //! Codec registry entries: type-erased descriptions of registered message types.
 //!
-//! Registries and tables consist of [`CodecEntry`] values. An entry contains a manifest, a format,
+//! Registries and tables consist of [`CodecEntry`] values. An entry contains a manifest, a codec,
 //! the source location of the registration, and a type-erased decoder. Entries are built in
 //! constant expressions, so their construction cannot allocate.
 
@@ -61,12 +61,12 @@ impl fmt::Display for Origin {
     }
 }
 
-/// A registry entry for a manifest in a single format, with the decoder for the corresponding Rust
+/// A registry entry for a manifest in a single codec, with the decoder for the corresponding Rust
 /// type.
 #[derive(Clone, Copy)]
 pub struct CodecEntry {
     descriptor: Descriptor,
-    /// The position of the format in the manifest's list of formats.
+    /// The position of the codec in the manifest's list of codecs.
     rank: u8,
     origin: Origin,
     type_id: fn() -> TypeId,
@@ -77,14 +77,14 @@ pub struct CodecEntry {
     decode: &'static (dyn Any + Send + Sync),
     /// A type-erased `Option<Read<_>>`, which decodes the registered type as a part of a composite.
     part: &'static (dyn Any + Send + Sync),
-    /// `None` for other formats than JSON, so that no code is compiled for them.
+    /// `None` for other codecs than JSON, so that no code is compiled for them.
     reencode_json: Option<Reencode>,
 }
 
 impl CodecEntry {
-    /// Creates the entry for a message type in its preferred format.
+    /// Creates the entry for a message type in its preferred codec.
     ///
-    /// An invalid manifest or format name causes a compile error.
+    /// An invalid manifest or codec name causes a compile error.
     #[must_use]
     pub const fn new<M: RemoteMessage>(origin: Origin) -> Self {
         const { assert_manifest(M::MANIFEST) };
@@ -93,7 +93,7 @@ impl CodecEntry {
             .evolving(M::EVOLUTION)
     }
 
-    /// Creates an entry that decodes an `O` in the format `C`, and converts the value through the
+    /// Creates an entry that decodes an `O` in the codec `C`, and converts the value through the
     /// upgrade chain `V`.
     #[doc(hidden)]
     #[must_use]
@@ -143,7 +143,7 @@ impl CodecEntry {
         &self.descriptor
     }
 
-    /// Sets the position of the format in the manifest's list of formats. Rank 0 is preferred for
+    /// Sets the position of the codec in the manifest's list of codecs. Rank 0 is preferred for
     /// sending.
     #[must_use]
     pub const fn with_rank(mut self, rank: u8) -> Self {
@@ -186,7 +186,7 @@ impl CodecEntry {
         self.descriptor.manifest
     }
 
-    /// Returns the name of the format.
+    /// Returns the name of the codec.
     #[must_use]
     pub const fn codec(&self) -> &'static str {
         self.descriptor.codec
@@ -204,7 +204,7 @@ impl CodecEntry {
         self.descriptor.schema
     }
 
-    /// Returns the position of the format in the manifest's list of formats. Rank 0 is preferred
+    /// Returns the position of the codec in the manifest's list of codecs. Rank 0 is preferred
     /// for sending.
     #[must_use]
     pub const fn rank(&self) -> u8 {
@@ -229,15 +229,15 @@ impl CodecEntry {
         (self.type_id)() == TypeId::of::<M>()
     }
 
-    /// Returns whether this is the entry for the current manifest and preferred format of `M`. If
-    /// so, the entry's decoder is equivalent to the format's [`Codec::decode`].
+    /// Returns whether this is the entry for the current manifest and preferred codec of `M`. If
+    /// so, the entry's decoder is equivalent to the codec's [`Codec::decode`].
     #[doc(hidden)]
     #[must_use]
     pub fn is_own_of<M: RemoteMessage>(&self) -> bool {
         self.decodes::<M>() && self.key() == (<M::Codec as Codec<M>>::NAME, M::MANIFEST)
     }
 
-    /// Returns whether both entries decode into the same type, regardless of format.
+    /// Returns whether both entries decode into the same type, regardless of codec.
     #[doc(hidden)]
     pub fn is_alike(&self, other: &Self) -> bool {
         (self.type_id)() == (other.type_id)()
@@ -267,7 +267,7 @@ impl CodecEntry {
     }
 
     /// Decodes a JSON message and encodes it again, in the same version. Returns `None` if either
-    /// step fails, or if the entry has another format or no Rust type.
+    /// step fails, or if the entry has another codec or no Rust type.
     #[must_use]
     #[doc(hidden)]
     pub fn reencode_json(&self, bytes: &[u8]) -> Option<Vec<u8>> {
@@ -280,7 +280,7 @@ impl CodecEntry {
         self.part.downcast_ref().copied().flatten()
     }
 
-    /// Wraps a decoder's fault in an error that names this entry's manifest and format.
+    /// Wraps a decoder's fault in an error that names this entry's manifest and codec.
     #[must_use]
     #[doc(hidden)]
     pub fn error(&self, fault: CodecFault) -> CodecError {
@@ -333,7 +333,7 @@ pub type Decode<M> = fn(&[u8]) -> Result<M, Box<CodecFault>>;
 
 type Reencode = fn(&[u8]) -> Result<Vec<u8>, CodecFault>;
 
-/// The decoder for a message version: decodes an `O` in the format `C`, and converts the value
+/// The decoder for a message version: decodes an `O` in the codec `C`, and converts the value
 /// through the upgrade chain `V`.
 struct VersionDecoder<O, C, V>(PhantomData<(O, C, V)>);
 

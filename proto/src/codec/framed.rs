@@ -1,4 +1,4 @@
-//! The framed format of composites, in which each part is encoded with the codec of its own type.
+//! The framed codec of composites, in which each part is encoded with the codec of its own type.
 //!
 //! ```text
 //! Result  0, part | 1, part
@@ -24,7 +24,7 @@ use super::macros::Linked;
 use super::shape::Shape;
 use super::{Bincode, Codec, CodecEntry, CodecFault, RemoteMessage};
 
-/// The name of the framed format on the wire.
+/// The name of the framed codec on the wire.
 #[doc(hidden)]
 pub const FRAMED: &str = "parts";
 
@@ -65,7 +65,7 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Appends a part in the preferred format of the version with this index.
+    /// Appends a part in the preferred codec of the version with this index.
     pub(super) fn part<T: RemoteMessage>(
         &mut self,
         part: &T,
@@ -75,7 +75,7 @@ impl<'a> Writer<'a> {
             self.begin_nested();
             return (composite.write_framed)(part, version, self);
         }
-        let encoding = T::ENCODINGS.get(version).and_then(|formats| formats.first());
+        let encoding = T::ENCODINGS.get(version).and_then(|encodings| encodings.first());
         let encoding = encoding.ok_or_else(|| CodecFault::encode("unknown version of a part"))?;
         let check = self.check;
         self.encoded_part((encoding.codec(), encoding.manifest()), |out| {
@@ -245,7 +245,7 @@ pub(super) fn map_bincode_parts(
     Reader::decode(bytes, |reader| reader.copy(shape, &mut Writer::new(out), convert))
 }
 
-/// Decodes a part. Returns `None` if `wire_name` is not a version and format of `T`.
+/// Decodes a part. Returns `None` if `wire_name` is not a version and codec of `T`.
 fn decode_part<T: RemoteMessage + DeserializeOwned>(
     wire_name: &str,
     bytes: &[u8],

@@ -1,10 +1,10 @@
 //! Resource limits for serde deserialization: decodes untrusted input with bounded stack depth,
 //! work and memory.
 //!
-//! A guard sits between a format's deserializer and a type's `Deserialize` implementation. The
+//! A guard sits between a codec's deserializer and a type's `Deserialize` implementation. The
 //! guard tracks the following resources against a [`Budget`]:
 //!
-//! * **Depth**, because formats recurse for each nested value, and a stack overflow cannot be
+//! * **Depth**, because codecs recurse for each nested value, and a stack overflow cannot be
 //!   caught.
 //! * **Elements** of sequences and maps, because an element can take zero bytes, and the input can
 //!   claim any number of elements.
@@ -16,12 +16,12 @@
 //! Decoding fails when the depth, element or memory limit is exceeded. Reservations are only
 //! capped.
 //!
-//! The guard requests strings and bytes in borrowed form, so that the format checks their length
+//! The guard requests strings and bytes in borrowed form, so that the codec checks their length
 //! against the input before allocating. The codec must check for trailing bytes, and the codec's
-//! caller must catch panics. The guard is independent of formats and message types, and must not
+//! caller must catch panics. The guard is independent of codecs and message types, and must not
 //! change the meaning of a valid message.
 //!
-//! The error messages of formats and types may quote the payload, and errors are logged. The guard
+//! The error messages of codecs and types may quote the payload, and errors are logged. The guard
 //! therefore reports the expected type and its location using only identifiers from the program.
 
 mod ignored;
@@ -44,7 +44,7 @@ use super::{CodecFault, shorten};
 /// Deserializes a value within the default [`Budget`] for `input_len` bytes.
 ///
 /// # Errors
-/// Returns `CodecFault` if the format or the type rejects the input, or if the budget is exceeded.
+/// Returns `CodecFault` if the codec or the type rejects the input, or if the budget is exceeded.
 #[inline]
 pub fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     deserializer: D,
@@ -56,7 +56,7 @@ pub fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
 /// Deserializes a value within `budget`.
 ///
 /// # Errors
-/// Returns `CodecFault` if the format or the type rejects the input, or if the budget is exceeded.
+/// Returns `CodecFault` if the codec or the type rejects the input, or if the budget is exceeded.
 #[inline]
 pub fn deserialize_within<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     deserializer: D,
@@ -74,7 +74,7 @@ pub struct Budget {
     /// The maximum nesting depth. Each struct, tuple, sequence, map, `Some`, newtype and variant
     /// counts as a level.
     ///
-    /// The default is 128. Formats overflow a 2 MiB stack at about 10,000 levels.
+    /// The default is 128. Codecs overflow a 2 MiB stack at about 10,000 levels.
     pub depth: usize,
     /// The maximum total number of elements in all sequences and maps. The end of each collection
     /// counts as an additional element. Fields of structs and tuples do not count.
@@ -145,7 +145,7 @@ thread_local! {
 
 /// Tracks the resource usage of a single decoding against a budget.
 ///
-/// A format that exposes a `Deserializer` needs only [`deserialize`]. Other formats can use
+/// A codec that exposes a `Deserializer` needs only [`deserialize`]. Other codecs can use
 /// [`Guard::seed`].
 #[doc(hidden)]
 #[derive(Debug)]
@@ -203,7 +203,7 @@ impl Guard {
         self.exceeded.get().is_none()
     }
 
-    /// Converts a format's result into a codec result. A fault names the exceeded limit, if any,
+    /// Converts a codec's result into a codec result. A fault names the exceeded limit, if any,
     /// and otherwise the expected type.
     ///
     /// # Errors
@@ -214,7 +214,7 @@ impl Guard {
         self.finish_by(outcome, |_| None)
     }
 
-    /// Converts a format's result like `finish`, but uses the message from `describe` if `describe`
+    /// Converts a codec's result like `finish`, but uses the message from `describe` if `describe`
     /// returns `Some`. Such a message must quote neither the input nor a type's error message.
     ///
     /// # Errors
@@ -346,7 +346,7 @@ impl Level<'_> {
     }
 }
 
-/// Wraps a seed, a deserializer or a format's accessor with a guard.
+/// Wraps a seed, a deserializer or a codec's accessor with a guard.
 struct Guarded<'g, T> {
     inner: T,
     level: Level<'g>,
@@ -366,7 +366,7 @@ impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Guarded<'_, S> {
     }
 }
 
-/// Forwards `Deserializer` methods to the format with a guarded visitor.
+/// Forwards `Deserializer` methods to the codec with a guarded visitor.
 macro_rules! forward_deserialize {
     ($shape:ident: $($method:ident($($name:ident: $type:ty),*))*) => {$(
         #[inline(always)]
@@ -423,7 +423,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Guarded<'_, D> {
         inner.deserialize_ignored_any(GuardedVisitor::<V, OPEN> { visitor, level })
     }
 
-    // For an owned string, formats allocate the claimed length before checking the length against
+    // For an owned string, codecs allocate the claimed length before checking the length against
     // the input. Request the borrowed form instead.
     #[inline(always)]
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
@@ -641,7 +641,7 @@ impl<'g, A> Elements<'g, A> {
     }
 
     /// Charges the next element before decoding it. Charging afterwards would be exact, but would
-    /// move each element again between the format and the type, and those moves would dominate the
+    /// move each element again between the codec and the type, and those moves would dominate the
     /// guard's overhead.
     #[inline]
     fn charge_next<T, E: Error>(&self) -> Result<(), E> {

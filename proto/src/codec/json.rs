@@ -1,4 +1,4 @@
-//! Composites in serde's standard JSON representation. Untyped callers receive this format, and
+//! Composites in serde's standard JSON representation. Untyped callers receive this form, and
 //! stores use it if all parts are JSON or built in.
 
 use serde::Serialize;
@@ -9,7 +9,7 @@ use super::framed::Writer;
 use super::shape::Shape;
 use super::{Codec, CodecFault, guard};
 
-/// The name of the format.
+/// The name of the codec.
 pub(super) const NAME: &str = "json";
 
 /// The codec for the current version of a composite.
@@ -42,7 +42,7 @@ pub(super) fn is_null<T: Serialize>(value: &T) -> bool {
     start == *b"n"
 }
 
-/// Converts a composite of the given shape to the framed format, whose decoder converts the parts
+/// Converts a composite of the given shape to the framed codec, whose decoder converts the parts
 /// of older versions.
 pub(super) fn to_framed(shape: &Shape, bytes: &[u8]) -> Result<Vec<u8>, CodecFault> {
     let mut framed = Vec::new();

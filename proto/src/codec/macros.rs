@@ -55,10 +55,10 @@ use super::CodecEntry;
 /// struct Number(u8);
 /// ```
 ///
-/// # Multiple formats
+/// # Multiple codecs
 ///
-/// Write `codecs = [Bincode, Json]` instead of `codec = Bincode` to accept all listed formats. Each
-/// peer is sent the first listed format that the peer accepts.
+/// Write `codecs = [Bincode, Json]` instead of `codec = Bincode` to accept all listed codecs. Each
+/// peer is sent the first listed codec that the peer accepts.
 ///
 /// # Per-type options
 ///
@@ -66,7 +66,7 @@ use super::CodecEntry;
 ///
 /// | Option | Meaning |
 /// |---|---|
-/// | `codec = Json` or `codecs = [Json, Bincode]` | Overrides the table's formats. |
+/// | `codec = Json` or `codecs = [Json, Bincode]` | Overrides the table's codecs. |
 /// | `schema = 0x1f3a` | Sets the schema hash. Without `evolve`, two nodes with different hashes reject each other's messages of this type. |
 /// | `evolve` | Lets the type change in place: builds match fields and variants by name, and do not compare schema hashes. |
 /// | `ignore("coupon", "lines.discount")` | Discards these fields, which the type no longer has. Implies `evolve`. |
@@ -412,6 +412,6 @@ pub const fn concat<const N: usize>(lines: &[&[CodecEntry]]) -> [CodecEntry; N] 
     all
 }
 
-/// The maximum number of formats per message. The limit exists because the version and format
+/// The maximum number of codecs per message. The limit exists because the version and codec
 /// chosen for a peer are stored in a single byte.
 const MAX_CODECS: usize = 16;

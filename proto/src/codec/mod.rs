@@ -1,15 +1,18 @@
 //! Message serialization: codecs, and the registry of the message types that a node accepts.
 //!
-//! A message type implements [`RemoteMessage`], which defines the type's manifest and formats on
+//! A message type implements [`RemoteMessage`], which defines the type's manifest and codecs on
 //! the wire. Both are declared once, in [`remote_messages!`](crate::remote_messages). [`encode`]
 //! serializes outgoing messages, and a [`CodecRegistry`] of [`CodecEntry`] values decodes incoming
 //! messages.
+//!
+//! A *format* is not a codec, but the text that tells a reader how one value was written; see
+//! [`stored_format`].
 //!
 //! This module is below all I/O, and depends only on the crate's plain value types.
 //!
 //! All input is treated as untrusted. Any bytes from a peer must produce either a value or a
 //! [`CodecError`], and never a panic, a stack overflow, or an allocation out of proportion to the
-//! input. Formats based on serde decode through [`guard`]. [`encode`] and [`CodecEntry::decode`]
+//! input. Codecs based on serde decode through [`guard`]. [`encode`] and [`CodecEntry::decode`]
 //! catch panics, provided that the program is built with unwinding panics.
 
 use std::fmt;
@@ -86,7 +89,7 @@ mod untyped;
 mod verdicts;
 mod wildcard;
 
-/// Returns whether `text` is a valid wire name, which is a format and a manifest, such as
+/// Returns whether `text` is a valid wire name, which is a codec and a manifest, such as
 /// `json:shop.v1.AddItem`.
 #[doc(hidden)]
 pub fn is_wire_name(text: &str) -> bool {
@@ -95,7 +98,7 @@ pub fn is_wire_name(text: &str) -> bool {
     text.split_once(':').is_some_and(is_name)
 }
 
-/// A message type that can be sent to other nodes, with a manifest and one or more formats.
+/// A message type that can be sent to other nodes, with a manifest and one or more codecs.
 ///
 /// Implement this trait with [`remote_messages!`](crate::remote_messages), which also registers the
 /// type, or with `#[derive(RemoteMessage)]` if the `derive` feature is enabled. The *manifest* is
@@ -138,19 +141,19 @@ pub trait RemoteMessage: Sized + Send + 'static {
     /// The name of the type on the wire: 1 to 200 bytes of `[A-Za-z0-9._-]` with a version segment,
     /// such as `shop.v1.AddItem`.
     const MANIFEST: &'static str;
-    /// The preferred format, used for every peer that accepts the format.
+    /// The preferred codec, used for every peer that accepts the codec.
     ///
     /// A `Result`, `Option` or `Vec` names bincode here. Nodes and stores nevertheless encode each
-    /// of its parts in that part's own format.
+    /// of its parts in that part's own codec.
     type Codec: Codec<Self>;
     /// The schema hash, which lets two nodes detect that they have different types under the same
     /// manifest. `None` disables the comparison, and so does `evolve` in the type's registration.
     const SCHEMA: Option<u64> = None;
-    /// All encodings of the type: a list of versions, newest first, each with its formats in order
+    /// All encodings of the type: a list of versions, newest first, each with its codecs in order
     /// of preference.
     ///
     /// A peer is sent the first encoding that the peer accepts. A peer that never announces its
-    /// accepted names is sent the oldest version in its first format.
+    /// accepted names is sent the oldest version in its first codec.
     const ENCODINGS: &'static [&'static [Encoding<Self>]] =
         &[&[Encoding::new::<Self::Codec>(Self::MANIFEST, Self::SCHEMA).evolving(Self::EVOLUTION)]];
     /// The declarations about changes of the type.
@@ -172,18 +175,18 @@ pub trait RemoteMessage: Sized + Send + 'static {
     const ENTRY: fn(&str) -> Option<&'static CodecEntry> = |_| None;
 }
 
-/// A serialization format for messages of type `M`.
+/// A codec: a way to serialize messages of type `M`.
 ///
 /// Implementations are zero-sized marker types. An implementation does not need to catch panics,
 /// because its callers do. However, an implementation must limit nesting depth, element counts and
-/// allocations itself. For a serde format, [`guard::deserialize`] enforces these limits.
+/// allocations itself. For a serde codec, [`guard::deserialize`] enforces these limits.
 ///
 /// The `testkit` feature provides a conformance suite, `testkit::codec`. The suite checks these
 /// requirements, and also that no small input takes more than 50 ms to decode.
 ///
 /// # Examples
 ///
-/// A format that sends a string as plain UTF-8:
+/// A codec that sends a string as plain UTF-8:
 ///
 /// ```
 /// use tellwire::codec::{Codec, CodecFault};
@@ -215,7 +218,7 @@ pub trait RemoteMessage: Sized + Send + 'static {
 /// Both methods report failures as a [`CodecFault`]. Faults are logged and reported to peers, so a
 /// fault must not contain message content.
 pub trait Codec<M>: 'static {
-    /// The name of the format on the wire: 1 to 32 bytes of `[a-z0-9-]`.
+    /// The name of the codec on the wire: 1 to 32 bytes of `[a-z0-9-]`.
     const NAME: &'static str;
     /// The encoding of the message inside a `Result`, `Option` or `Vec`. A codec for serde types
     /// should set `Some(Part::of_serde())`. With the default of `None`, messages inside such
@@ -228,7 +231,7 @@ pub trait Codec<M>: 'static {
     /// Appends the encoded message to `out`.
     ///
     /// # Errors
-    /// Returns `CodecFault` if the format cannot represent the message. The bytes appended before
+    /// Returns `CodecFault` if the codec cannot represent the message. The bytes appended before
     /// the error are unspecified.
     fn encode(message: &M, out: &mut Vec<u8>) -> Result<(), CodecFault>;
 
@@ -268,7 +271,7 @@ pub trait Codec<M>: 'static {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum CodecFault {
-    /// The format cannot represent the value. The error is in the sending program, and the message
+    /// The codec cannot represent the value. The error is in the sending program, and the message
     /// was not sent.
     #[error("the value cannot be encoded: {0}")]
     Encode(String),
@@ -326,7 +329,7 @@ pub enum CodecFault {
 }
 
 impl CodecFault {
-    /// Creates an [`Encode`](Self::Encode) fault from a format's error.
+    /// Creates an [`Encode`](Self::Encode) fault from a codec's error.
     ///
     /// The text is shortened to a single line. Quoted text is removed, because a quotation usually
     /// contains message content.
@@ -334,10 +337,10 @@ impl CodecFault {
         Self::Encode(shorten(without_quotes(&reason.to_string())))
     }
 
-    /// Creates a [`Decode`](Self::Decode) fault from a format's error, shortened to a single line
+    /// Creates a [`Decode`](Self::Decode) fault from a codec's error, shortened to a single line
     /// and with quoted text removed.
     ///
-    /// For serde formats, [`guard::deserialize`] produces better messages. To use your own text
+    /// For serde codecs, [`guard::deserialize`] produces better messages. To use your own text
     /// unchanged, construct [`Decode`](Self::Decode) directly, and describe the position of the
     /// error rather than the content.
     pub fn decode(reason: impl fmt::Display) -> Self {
@@ -362,7 +365,7 @@ impl CodecFault {
     }
 }
 
-/// An error encoding or decoding a message, with the message's manifest and format.
+/// An error encoding or decoding a message, with the message's manifest and codec.
 ///
 /// The message was not sent or delivered. The [`CodecFault`] identifies the cause. Retrying does
 /// not help.
@@ -381,7 +384,7 @@ impl CodecError {
         self.manifest
     }
 
-    /// Returns the name of the format.
+    /// Returns the name of the codec.
     #[must_use]
     pub fn codec(&self) -> &'static str {
         self.codec
@@ -394,13 +397,13 @@ impl CodecError {
     }
 }
 
-/// Encodes `message` in the preferred format of its type, and appends the bytes to `out`.
+/// Encodes `message` in the preferred codec of its type, and appends the bytes to `out`.
 ///
 /// Unlike a node, this function does not check that the type reads the bytes back as the same
 /// value.
 ///
 /// # Errors
-/// Returns `CodecError` if the format cannot represent the message or the type's serialization code
+/// Returns `CodecError` if the codec cannot represent the message or the type's serialization code
 /// panics. `out` is then left unchanged.
 pub fn encode<M: RemoteMessage>(message: &M, out: &mut Vec<u8>) -> Result<(), CodecError> {
     const { Encoding::new::<M::Codec>(M::MANIFEST, M::SCHEMA) }.encode(message, out)

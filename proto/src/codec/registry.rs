@@ -480,7 +480,7 @@ const PREFIX_SHIFT: u32 = 48;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[doc(hidden)]
 pub struct Mismatch {
-    /// The name of the format.
+    /// The name of the codec.
     pub codec: &'static str,
     /// The manifest of the type.
     pub manifest: &'static str,

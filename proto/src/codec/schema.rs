@@ -1,8 +1,8 @@
 //! Schema compatibility checks. Compares a registry with a table kept in version control, so that
 //! an incompatible change fails a project's tests instead of breaking its cluster.
 //!
-//! A table has a line for each manifest, in sorted order. A line contains the manifest, the formats
-//! with the preferred format first, and the schema hash or `-` for no hash. Lines that start with
+//! A table has a line for each manifest, in sorted order. A line contains the manifest, the codecs
+//! with the preferred codec first, and the schema hash or `-` for no hash. Lines that start with
 //! `#` are comments.
 //!
 //! ```text
@@ -43,7 +43,7 @@ use super::format::{Refusal, TypeOutline};
 use super::grammar::{is_codec_name, is_manifest};
 use super::{CodecRegistry, shorten};
 
-/// A table of manifests with their formats and schema hashes.
+/// A table of manifests with their codecs and schema hashes.
 #[derive(Debug, Clone, Default)]
 pub struct SchemaTable {
     rows: LiteMap<String, ManifestRow>,
@@ -61,10 +61,10 @@ impl PartialEq for SchemaTable {
 
 impl Eq for SchemaTable {}
 
-/// The formats and the schema hash of a manifest.
+/// The codecs and the schema hash of a manifest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct ManifestRow {
-    /// The format names, with the preferred format first.
+    /// The codec names, with the preferred codec first.
     codecs: Vec<String>,
     schema: Option<u64>,
 }
@@ -98,28 +98,28 @@ pub enum Change {
         /// The manifest.
         manifest: String,
     },
-    /// The preferred format has changed. A peer that supports only the old format cannot decode the
-    /// messages unless the format is negotiated with the peer.
+    /// The preferred codec has changed. A peer that supports only the old codec cannot decode the
+    /// messages unless the codec is negotiated with the peer.
     FirstCodec {
         /// The manifest.
         manifest: String,
-        /// The previous preferred format.
+        /// The previous preferred codec.
         before: String,
-        /// The current preferred format.
+        /// The current preferred codec.
         after: String,
     },
-    /// An additional format is accepted. This change is compatible.
+    /// An additional codec is accepted. This change is compatible.
     CodecAdded {
         /// The manifest.
         manifest: String,
-        /// The added format.
+        /// The added codec.
         codec: String,
     },
-    /// A format is no longer accepted. Messages from peers that still send the format are refused.
+    /// A codec is no longer accepted. Messages from peers that still send the codec are refused.
     CodecGone {
         /// The manifest.
         manifest: String,
-        /// The removed format.
+        /// The removed codec.
         codec: String,
     },
     /// The schema hash of a type that declares `evolve` has changed. This change counts as

@@ -1,37 +1,37 @@
 //! Wildcard manifests. A node that makes untyped asks lists these names to announce that it accepts
-//! replies of any type in a format.
+//! replies of any type in a codec.
 
 use super::framed::FRAMED;
 use super::{Codec, CodecEntry, CodecFault, Origin, RemoteMessage};
 
-/// A placeholder message type for the wildcard at index `FORMAT` of [`NAMES`]. No message is ever
+/// A placeholder message type for the wildcard at `INDEX` of [`NAMES`]. No message is ever
 /// decoded into this type.
 #[derive(Debug)]
-pub(crate) struct Wildcard<const FORMAT: usize>;
+pub(crate) struct Wildcard<const INDEX: usize>;
 
-/// A placeholder codec that only supplies a format name. Encoding and decoding always fail.
+/// A placeholder codec that only supplies a name. Encoding and decoding always fail.
 #[derive(Debug)]
-pub(crate) struct FormatName;
+pub(crate) struct CodecName;
 
-impl<const FORMAT: usize> Codec<Wildcard<FORMAT>> for FormatName {
-    const NAME: &'static str = NAMES[FORMAT].0;
+impl<const INDEX: usize> Codec<Wildcard<INDEX>> for CodecName {
+    const NAME: &'static str = NAMES[INDEX].0;
 
-    fn encode(_: &Wildcard<FORMAT>, _: &mut Vec<u8>) -> Result<(), CodecFault> {
+    fn encode(_: &Wildcard<INDEX>, _: &mut Vec<u8>) -> Result<(), CodecFault> {
         Err(CodecFault::encode("a wildcard manifest cannot be encoded"))
     }
 
-    fn decode(_: &[u8]) -> Result<Wildcard<FORMAT>, CodecFault> {
+    fn decode(_: &[u8]) -> Result<Wildcard<INDEX>, CodecFault> {
         Err(CodecFault::decode("a wildcard manifest cannot be decoded"))
     }
 }
 
-impl<const FORMAT: usize> RemoteMessage for Wildcard<FORMAT> {
-    const MANIFEST: &'static str = NAMES[FORMAT].1;
-    type Codec = FormatName;
+impl<const INDEX: usize> RemoteMessage for Wildcard<INDEX> {
+    const MANIFEST: &'static str = NAMES[INDEX].1;
+    type Codec = CodecName;
 }
 
-const fn wildcard_entry<const FORMAT: usize>() -> CodecEntry {
-    CodecEntry::new::<Wildcard<FORMAT>>(Origin::new(file!(), line!(), module_path!()))
+const fn wildcard_entry<const INDEX: usize>() -> CodecEntry {
+    CodecEntry::new::<Wildcard<INDEX>>(Origin::new(file!(), line!(), module_path!()))
 }
 
 /// The registry entries of a node that accepts replies of any type in JSON.
@@ -41,7 +41,7 @@ pub static ANY_JSON: &[CodecEntry] = &[
     #[cfg(feature = "json")]
     wildcard_entry::<6>(),
 ];
-/// The registry entries of a node that accepts replies of any type in every format.
+/// The registry entries of a node that accepts replies of any type in every codec.
 pub static ANY_FORMAT: &[CodecEntry] = &[
     wildcard_entry::<0>(),
     wildcard_entry::<1>(),
@@ -57,14 +57,14 @@ pub static ANY_FRAMED: &[CodecEntry] = &[wildcard_entry::<7>(), wildcard_entry::
 pub const LAYOUTS: (&str, &str) = ("layout", "tellwire.v1.Layouts");
 /// The wildcard manifest that matches all framed composites.
 pub const FRAMED_PARTS: &str = "tellwire.v1.Parts";
-/// The wildcard manifest that matches every manifest in its format.
+/// The wildcard manifest that matches every manifest in its codec.
 pub const ANYTHING: &str = "tellwire.v1.Anything";
-/// The wildcard manifest that matches replies of any type in its format, but not tells.
+/// The wildcard manifest that matches replies of any type in its codec, but not tells.
 pub const ANY_REPLY: &str = "tellwire.v1.Reply";
 /// The wildcard manifest that matches all composite types in JSON. Older releases decode composites
 /// only from bincode, and do not list this manifest.
 pub const MADE_IN_JSON: &str = "tellwire.v1.made";
-/// The wildcard names, as pairs of a tellwire format and a wildcard manifest.
+/// The wildcard names, as pairs of a tellwire codec and a wildcard manifest.
 const NAMES: [(&str, &str); 9] = [
     ("json", ANYTHING),
     ("bincode", ANYTHING),

@@ -12,7 +12,7 @@ mod write;
 use serde::de::{DeserializeOwned, DeserializeSeed};
 use serde::{Deserialize, Serialize};
 
-use self::read::FormatError;
+use self::read::ReadCause;
 pub(super) use self::read::{ReadError, Reader};
 pub(super) use self::write::{WriteError, Writer, has_omitted, take_omitted};
 use super::CodecFault;
@@ -55,8 +55,8 @@ impl Values<'_> {
     /// Builds the error for a failed decoding. `input_len` is the length of the input.
     #[cold]
     fn fault(self, input_len: usize, outcome: Result<(), ReadError>) -> CodecFault {
-        let Self { guard, reader: Reader { remaining, format_error } } = self;
-        match guard.finish_by(outcome, |_| format_error.map(FormatError::message)) {
+        let Self { guard, reader: Reader { remaining, cause } } = self;
+        match guard.finish_by(outcome, |_| cause.map(ReadCause::message)) {
             Ok(()) => CodecFault::Trailing { extra: remaining.len() },
             Err(fault) => fault.at_byte(input_len - remaining.len()),
         }
@@ -82,7 +82,7 @@ impl Values<'_> {
     }
 }
 
-impl FormatError {
+impl ReadCause {
     fn message(self) -> String {
         match self {
             Self::Truncated(missing) => format!("{missing} more bytes were expected"),

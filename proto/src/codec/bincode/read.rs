@@ -1,5 +1,5 @@
 //! Bincode deserializer, compatible with bincode 2 in its standard configuration. `write.rs`
-//! documents the format.
+//! documents the encoding.
 //!
 //! The deserializer enforces no limits itself, and relies on a
 //! [`Guard`](crate::codec::guard::Guard) between the deserializer and the message type. The
@@ -17,13 +17,13 @@ use super::{U16, U32, U64, U128};
 /// A deserializer that consumes a byte slice from the front.
 pub(in crate::codec) struct Reader<'de> {
     pub(in crate::codec) remaining: &'de [u8],
-    /// The format-level cause of the decoding error, if known.
-    pub(super) format_error: Option<FormatError>,
+    /// The cause of the decoding error, if known.
+    pub(super) cause: Option<ReadCause>,
 }
 
-/// A format-level cause of a decoding error: truncated input or an unsupported type.
+/// A cause of a decoding error that the reader itself detects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum FormatError {
+pub(super) enum ReadCause {
     /// The input is truncated, and this many more bytes were expected.
     Truncated(usize),
     /// The type requires a self-describing format.
@@ -37,7 +37,7 @@ pub(in crate::codec) struct ReadError;
 
 impl<'de> Reader<'de> {
     pub(in crate::codec) fn new(bytes: &'de [u8]) -> Self {
-        Self { remaining: bytes, format_error: None }
+        Self { remaining: bytes, cause: None }
     }
 
     #[inline]
@@ -104,13 +104,13 @@ impl<'de> Reader<'de> {
 
     #[cold]
     fn truncated(&mut self, wanted: usize) -> ReadError {
-        self.format_error = Some(FormatError::Truncated(wanted - self.remaining.len()));
+        self.cause = Some(ReadCause::Truncated(wanted - self.remaining.len()));
         ReadError
     }
 
     #[cold]
     fn not_self_describing<T>(&mut self) -> Result<T, ReadError> {
-        self.format_error = Some(FormatError::NotSelfDescribing);
+        self.cause = Some(ReadCause::NotSelfDescribing);
         Err(ReadError)
     }
 }

@@ -1,4 +1,4 @@
-//! The structure of `Result`, `Option` and `Vec`, and the formats that their parts prefer.
+//! The structure of `Result`, `Option` and `Vec`, and the codecs that their parts prefer.
 
 #[cfg(feature = "json")]
 use std::any::TypeId;
@@ -11,7 +11,7 @@ use crate::codec::framed::{Reader, Writer};
 use crate::codec::json;
 use crate::codec::{Codec, CodecFault, RemoteMessage};
 
-/// The structure of a composite, for the formats that treat each part separately.
+/// The structure of a composite, for the codecs that treat each part separately.
 pub(super) trait Container: Sized {
     fn write_framed(&self, versions: [usize; 2], out: &mut Writer<'_>) -> Result<(), CodecFault>;
 
@@ -22,9 +22,9 @@ pub(super) trait Container: Sized {
     fn fits_json(&self) -> bool;
 }
 
-/// The preferred formats of all parts of a type.
+/// The preferred codecs of all parts of a type.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Formats {
+pub(super) enum Codecs {
     /// Numbers and other built-in types, which never change.
     Builtin,
     Bincode,
@@ -98,7 +98,7 @@ fn fits_json<T: Part>(part: &T) -> bool {
     }
 }
 
-impl Formats {
+impl Codecs {
     pub(super) const fn of<T: RemoteMessage>() -> Self {
         const fn starts_with(text: &str, prefix: &str) -> bool {
             let mut index = 0;
@@ -111,7 +111,7 @@ impl Formats {
             index == prefix.len()
         }
         match (T::MADE, T::Codec::NAME.as_bytes()) {
-            (Some(composite), _) => composite.formats,
+            (Some(composite), _) => composite.codecs,
             (None, b"bincode") if starts_with(T::MANIFEST, "tellwire.v1.") => Self::Builtin,
             (None, b"bincode") => Self::Bincode,
             (None, b"json") => Self::Json,
@@ -121,7 +121,7 @@ impl Formats {
 
     pub(super) const fn and(self, other: Self) -> Self {
         match (self, other) {
-            (Self::Builtin, formats) | (formats, Self::Builtin) => formats,
+            (Self::Builtin, codecs) | (codecs, Self::Builtin) => codecs,
             (Self::Bincode, Self::Bincode) | (Self::Json, Self::Json) => self,
             _ => Self::Other,
         }

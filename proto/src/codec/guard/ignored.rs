@@ -1,4 +1,4 @@
-//! Detects the fields that a type ignores, in formats that name their fields.
+//! Detects the fields that a type ignores, in codecs that name their fields.
 //!
 //! The guard reports every name and every ignored value to this module. Outside of
 //! [`watch_ignored`], a report costs one check of a thread-local flag.
