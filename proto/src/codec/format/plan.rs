@@ -339,8 +339,8 @@ const GUESSED_LAYOUT: &str =
 const GUESSED_OPAQUE: &str = "the schema hash has changed, and a part that could not be traced is read as if it were unchanged";
 const INVALID_EARLIER: &str = "`earlier` contains no valid layout; paste the whole format that \
     `verify` or `codec::stored_format` gives for the unchanged type";
-const TOO_LONG: &str = "the writer has another layout, which did not fit into the message; raise \
-    `inbound.max_message`";
+const TOO_LONG: &str = "the writer has another layout, which did not fit into the message or \
+    among the formats of the link; raise `inbound.max_message`, or send fewer types";
 pub(in crate::codec) const UNTRACEABLE: &str = "the type declares `evolve`, but one of the builds \
     has no layout for it, because its `Deserialize` panics on errors, or because it has thousands of \
     fields; remove `evolve`, and use versions";

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::metrics::{hosted_kind, remote_reader};
 use crate::address::Address;
-use crate::codec::format::{UnknownKeys, json_form, parse};
+use crate::codec::format::{UnknownKeys, json_form, parse, without_exact};
 use crate::format;
 use crate::node::Encoded;
 use crate::node::core::Core;
@@ -278,7 +278,8 @@ impl Inspector {
         self.runtime.transcode_states(&self.core, vec![&mut stored], own_name.as_slice()).await;
         // Bytes without names are edited in this build's layout.
         let has_layout = stored.format.contains('~') || stored.format.starts_with("bincode:");
-        let own_name = own_name.filter(|_| has_layout && stored.format != self.own_format());
+        let is_own = without_exact(&stored.format) == without_exact(self.own_format());
+        let own_name = own_name.filter(|_| has_layout && !is_own);
         own_name.and_then(|name| self.transcode(&stored, name)).unwrap_or(stored)
     }
 
