@@ -10,9 +10,9 @@ mod tests;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::Traced;
 use super::replay::describe_path;
 use super::serializer::{Cause, Digest, Disagreement, Walker};
+use super::{Layout, Traced};
 use crate::codec::bincode::Values;
 use crate::codec::{CodecFault, catch_panic, shorten};
 
@@ -67,8 +67,11 @@ impl Check {
         let Some(disagreement) = walker.disagreement else { return Ok(()) };
         let cause = disagreement.cause;
         let refusal = disagreement.describe();
-        let is_accepted = match self.digest_of_read(reread, out.split_at(start).1) {
-            Some(read) => read == walk(&mut Walker::digesting(&mut Vec::new()))?,
+        // An opaque part casts no doubt on the other parts, which may be written differently each
+        // time, as an encrypted field is.
+        let trusted = traced.filter(|_| cause == Cause::Opaque).map(|traced| &*traced.layout);
+        let is_accepted = match self.digest_of_read(reread, out.split_at(start).1, trusted) {
+            Some(read) => read == walk(&mut Walker::digesting(&mut Vec::new(), trusted))?,
             // The rest of a composite, or another build's variant, could complete the value.
             None if self.is_followed && cause > Cause::Opaque => false,
             None if matches!(cause, Cause::Variant { .. }) => false,
@@ -79,9 +82,15 @@ impl Check {
     }
 
     /// Returns the digest of the value that `bytes` are read as, or `None` if they are refused.
-    fn digest_of_read(self, reread: Reread, bytes: &[u8]) -> Option<Digest> {
-        let read =
-            |bytes: &[u8]| catch_panic(|| reread(bytes, &mut Walker::digesting(&mut Vec::new())));
+    fn digest_of_read(
+        self,
+        reread: Reread,
+        bytes: &[u8],
+        trusted: Option<&Layout>,
+    ) -> Option<Digest> {
+        let read = |bytes: &[u8]| {
+            catch_panic(|| reread(bytes, &mut Walker::digesting(&mut Vec::new(), trusted)))
+        };
         // A type that tolerates the end of its input would take the bytes of the next part.
         let stops_in_time = || {
             read(&[bytes, &PADDING].concat()) == Err(CodecFault::Trailing { extra: PADDING.len() })

@@ -2,6 +2,9 @@
 //!
 //! A sample is made from the layout, with content in every option, list and map. The type decodes
 //! the sample, and must write the same bytes again without a disagreement.
+//!
+//! serde does not tell a writer when `skip_serializing_if` omits an element of a tuple. Each sample
+//! is therefore repeated with each such element empty.
 
 use super::scalar::{Scalar, Value, write};
 use super::serializer::Walker;
@@ -19,24 +22,46 @@ impl Traced {
 
     fn try_samples(&self) -> Option<()> {
         let counts = vec![Count::Unknown; self.layout.nodes.len()];
-        let mut sampler = Sampler { layout: &self.layout, counts, nodes_left: MAX_NODES };
+        let mut sampler =
+            Sampler { layout: &self.layout, counts, nodes_left: MAX_NODES, elements: 0 };
         'samples: for number in 0..sampler.count(ROOT)? {
             for choice in 0..TEXTS.len() * BYTE_STRINGS.len() {
-                let mut sample = Vec::new();
-                sampler.append(ROOT, number, choice, &mut sample)?;
-                let mut written = Vec::new();
-                let mut walker = Walker::new(&mut written, Some(&self.layout));
-                match catch_panic(|| Ok((self.traceable.reread)(&sample, &mut walker))).ok()? {
-                    _ if walker.disagreement.is_some() => return None,
-                    Ok(_) if written == sample => continue 'samples,
-                    // A validator has rejected or normalized the content.
-                    Ok(_) | Err(_) => {}
+                let sample = Sample { number, choice, emptied: None, is_empty: false };
+                if self.comes_back(&sampler.encode(sample)?)? {
+                    for element in 0..sampler.elements {
+                        let emptied = Sample { emptied: Some(element), ..sample };
+                        self.comes_back(&sampler.encode(emptied)?)?;
+                    }
+                    continue 'samples;
                 }
             }
             return None;
         }
         Some(())
     }
+
+    /// Returns whether the type writes a sample unchanged, which a validator may reject or
+    /// normalize. Returns `None` after a disagreement or a panic.
+    fn comes_back(&self, sample: &[u8]) -> Option<bool> {
+        let mut written = Vec::new();
+        let mut walker = Walker::new(&mut written, Some(&self.layout));
+        let outcome = catch_panic(|| Ok((self.traceable.reread)(sample, &mut walker))).ok()?;
+        let agrees = walker.disagreement.is_none();
+        agrees.then(|| outcome.is_ok() && written == sample)
+    }
+}
+
+/// What distinguishes the samples of a type.
+#[derive(Clone, Copy)]
+struct Sample {
+    /// Selects the variants.
+    number: usize,
+    /// Varies the content of the scalars.
+    choice: usize,
+    /// The element that is empty, counting through all tuples.
+    emptied: Option<usize>,
+    /// Whether the current value is part of that element.
+    is_empty: bool,
 }
 
 struct Sampler<'a> {
@@ -44,6 +69,8 @@ struct Sampler<'a> {
     counts: Vec<Count>,
     /// The number of values that samples may still contain.
     nodes_left: usize,
+    /// The number of elements in the tuples of the latest sample.
+    elements: usize,
 }
 
 #[derive(Clone, Copy)]
@@ -73,44 +100,54 @@ impl Sampler<'_> {
         Some(total.max(1))
     }
 
-    /// Appends the sample with this number. `choice` varies the content of its scalars.
-    fn append(
-        &mut self,
-        id: NodeId,
-        number: usize,
-        choice: usize,
-        out: &mut Vec<u8>,
-    ) -> Option<()> {
+    fn encode(&mut self, sample: Sample) -> Option<Vec<u8>> {
+        let mut out = Vec::new();
+        self.elements = 0;
+        self.append(ROOT, sample, &mut out).and(Some(out))
+    }
+
+    fn append(&mut self, id: NodeId, sample: Sample, out: &mut Vec<u8>) -> Option<()> {
         self.nodes_left = self.nodes_left.checked_sub(1)?;
         let node = self.layout.node(id);
         match node {
-            Node::Scalar(scalar) => return scalar.write(content(*scalar, choice)?, out),
+            Node::Scalar(scalar) => return scalar.write(content(*scalar, sample)?, out),
             Node::Enum(variants) => {
-                let mut number = number % self.count(id)?;
+                let mut number = sample.number % self.count(id)?;
                 for (index, variant) in variants.iter().enumerate() {
                     let Some(rest) = number.checked_sub(self.count(variant.node)?) else {
                         write(index, out);
-                        return self.append(variant.node, number, choice, out);
+                        return self.append(variant.node, Sample { number, ..sample }, out);
                     };
                     number = rest;
                 }
                 return None;
             }
+            Node::Option(_) | Node::Seq(_) | Node::Map(_) if sample.is_empty => {
+                out.push(0);
+                return Some(());
+            }
             Node::Option(_) | Node::Seq(_) | Node::Map(_) => out.push(1),
             Node::Tuple(_) | Node::Struct(_) => {}
         }
-        node.children().into_iter().try_for_each(|child| self.append(child, number, choice, out))
+        node.children().into_iter().try_for_each(|child| {
+            let is_element = matches!(node, Node::Tuple(_));
+            let is_empty = sample.is_empty || is_element && sample.emptied == Some(self.elements);
+            self.elements += usize::from(is_element);
+            self.append(child, Sample { is_empty, ..sample }, out)
+        })
     }
 }
 
-fn content(scalar: Scalar, choice: usize) -> Option<Value<'static>> {
+fn content(scalar: Scalar, Sample { choice, is_empty, .. }: Sample) -> Option<Value<'static>> {
     Some(match scalar {
         Scalar::Unit => Value::Unit,
-        Scalar::Bool => Value::Bool(true),
+        Scalar::Bool => Value::Bool(!is_empty),
         Scalar::Char => Value::Char('a'),
+        Scalar::Str if is_empty => Value::Str(""),
+        Scalar::Bytes if is_empty => Value::Bytes(&[]),
         Scalar::Str => Value::Str(TEXTS.get(choice % TEXTS.len())?),
         Scalar::Bytes => Value::Bytes(BYTE_STRINGS.get(choice / TEXTS.len())?),
-        _ => Value::Unsigned(1),
+        _ => Value::Unsigned((!is_empty).into()),
     })
 }
 

@@ -57,8 +57,9 @@ impl<'a> Walker<'a> {
         Self { writer, layout, wants_digest: false, disagreement: None }
     }
 
-    pub(super) fn digesting(out: &'a mut Vec<u8>) -> Self {
-        Self { wants_digest: true, ..Self::new(out, None) }
+    /// The digest leaves out the scalars that `layout` describes.
+    pub(super) fn digesting(out: &'a mut Vec<u8>, layout: Option<&'a Layout>) -> Self {
+        Self { wants_digest: true, ..Self::new(out, layout) }
     }
 
     pub(super) fn walk<M: Serialize>(&mut self, value: &M) -> Result<Digest, CodecFault> {
@@ -113,6 +114,8 @@ struct Parts<'w, 'a> {
     expected: Expected<'a>,
     depth: usize,
     written: usize,
+    /// The number of parts that the length of a list or a map has promised.
+    announced: Option<usize>,
     /// The name of the variant whose content this is, and the cause that was known at its start.
     variant: Option<(&'static str, Option<Cause>)>,
     digest: Digest,
@@ -146,10 +149,12 @@ impl<'w, 'a> Place<'w, 'a> {
         scalar: Scalar,
         write: impl FnOnce(&mut Writer<'a>) -> Result<(), WriteError>,
     ) -> Result<Digest, WriteError> {
-        self.expect(|node| matches!(node, Node::Scalar(own) if *own == scalar).then_some(()));
+        let described =
+            self.expect(|node| matches!(node, Node::Scalar(own) if *own == scalar).then_some(()));
         let start = self.walker.writer.out.len();
         write(&mut self.walker.writer)?;
-        Ok(self.walker.digest((scalar as u8, self.walker.writer.out.get(start..))))
+        let content = self.walker.writer.out.get(start..).filter(|_| described.is_none());
+        Ok(self.walker.digest((scalar as u8, content)))
     }
 
     fn open(self, expected: Option<Expected<'a>>) -> Result<Parts<'w, 'a>, WriteError> {
@@ -158,7 +163,15 @@ impl<'w, 'a> Place<'w, 'a> {
         }
         let expected = expected.unwrap_or(Expected::Repeated([None; 2]));
         let depth = self.depth + 1;
-        Ok(Parts { walker: self.walker, expected, depth, written: 0, variant: None, digest: 0 })
+        Ok(Parts {
+            walker: self.walker,
+            expected,
+            depth,
+            written: 0,
+            announced: None,
+            variant: None,
+            digest: 0,
+        })
     }
 
     fn open_repeated(self, ids: Option<[NodeId; 2]>) -> Result<Parts<'w, 'a>, WriteError> {
@@ -260,6 +273,9 @@ impl<'a> Parts<'_, 'a> {
             Expected::Fields(fields) if self.written < fields.len() => {
                 self.walker.disagree(Cause::Omitted, fields.get(self.written).map(Member::name));
             }
+            Expected::Repeated(_) if self.announced.is_some_and(|it| it != self.written) => {
+                self.walker.disagree(Cause::Kind, None);
+            }
             Expected::Repeated(_) | Expected::Elements(_) | Expected::Fields(_) => {}
         }
         if let Some((variant, before)) = self.variant {
@@ -347,13 +363,14 @@ impl<'w, 'a> Serializer for Place<'w, 'a> {
     fn serialize_seq(mut self, length: Option<usize>) -> Result<Parts<'w, 'a>, WriteError> {
         self.walker.writer.write_length(length)?;
         let id = self.expect(|node| if let Node::Seq(id) = node { Some(*id) } else { None });
-        self.open_repeated(id.map(|id| [id; 2]))
+        Ok(Parts { announced: length, ..self.open_repeated(id.map(|id| [id; 2]))? })
     }
 
     fn serialize_map(mut self, length: Option<usize>) -> Result<Entries<'w, 'a>, WriteError> {
         self.walker.writer.write_length(length)?;
         let ids = self.expect(|node| if let Node::Map(ids) = node { Some(*ids) } else { None });
-        Ok(Entries { parts: self.open_repeated(ids)?, key: 0 })
+        let announced = length.map(|entries| entries.saturating_mul(2));
+        Ok(Entries { parts: Parts { announced, ..self.open_repeated(ids)? }, key: 0 })
     }
 
     fn serialize_tuple(mut self, _: usize) -> Result<Parts<'w, 'a>, WriteError> {

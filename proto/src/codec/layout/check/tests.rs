@@ -3,9 +3,11 @@
 use std::collections::{HashMap, HashSet};
 use std::fmt::Debug;
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, SystemTime};
 
 use serde::de::DeserializeOwned;
+use serde::ser::SerializeSeq;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::codec::format::Descriptor;
@@ -274,4 +276,64 @@ fn samples_pass_only_for_types_that_need_no_check() {
     assert!(!passes_samples::<Outer>());
     assert!(!passes_samples::<Chain>());
     assert!(!passes_samples::<Extensible>());
+}
+
+#[test]
+fn omitted_element_of_a_tuple_is_refused() {
+    types! {
+        struct Pair(#[serde(skip_serializing_if = "Option::is_none")] Option<String>, Vec<(String, bool)>);
+        enum Event { Closed, Counted(u8, #[serde(skip_serializing_if = "is_zero")] u32, u8) }
+    }
+    fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
+        *number == T::default()
+    }
+    let pair = |coupon| Message(vec![Pair(coupon, vec![("tea".into(), false)])]);
+    assert_written(&pair(Some("spring".into())));
+    assert_refused(&pair(None), "the value");
+    assert_names(sent(&Message::ENCODINGS[0][0], &Message(Event::Counted(1, 0, 2))), "`Counted`");
+}
+
+#[test]
+fn opaque_part_does_not_refuse_a_field_that_is_written_differently_each_time() {
+    fn salted<S: Serializer>(secret: &u8, serializer: S) -> Result<S::Ok, S::Error> {
+        static SALT: AtomicU8 = AtomicU8::new(0);
+        let salt = SALT.fetch_add(1, Ordering::Relaxed);
+        (salt, secret ^ salt).serialize(serializer)
+    }
+    fn unsalted<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u8, D::Error> {
+        <(u8, u8)>::deserialize(deserializer).map(|(salt, secret)| secret ^ salt)
+    }
+    fn sku<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+        let text = Some(String::deserialize(deserializer)?).filter(|it| it.starts_with("SKU"));
+        text.ok_or_else(|| serde::de::Error::custom("invalid"))
+    }
+    types! {
+        struct Line(#[serde(deserialize_with = "sku")] String, Command);
+        struct Account {
+            #[serde(serialize_with = "salted", deserialize_with = "unsalted")] secret: u8,
+            line: Line,
+        }
+    }
+    let account = |command| Message(Account { secret: 7, line: Line("SKU1".into(), command) });
+    let message = account(Command::Open);
+    for written in [stored(&message), sent_once(&message)] {
+        assert_eq!(Bincode::decode(&written.unwrap()), Ok(account(Command::Open)));
+    }
+    assert_refused(&account(Command::Deposit(5)), "`line`");
+}
+
+fn sent_once<M: RemoteMessage>(message: &M) -> Result<Vec<u8>, CodecError> {
+    let mut out = Vec::new();
+    M::ENCODINGS[0][0].encode_sent(message, &mut out).map(|()| out)
+}
+
+#[test]
+fn list_with_another_length_than_announced_is_refused() {
+    fn without_zeros<S: Serializer>(list: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+        let mut elements = serializer.serialize_seq(Some(list.len()))?;
+        list.iter().filter(|it| **it > 0).try_for_each(|it| elements.serialize_element(it))?;
+        elements.end()
+    }
+    types! { struct Lists { #[serde(serialize_with = "without_zeros")] a: Vec<u8>, b: Vec<u8> } }
+    assert_names(stored(&Message(Lists { a: vec![0], b: vec![0] })), "`a`");
 }
