@@ -77,6 +77,8 @@ struct Flattened<'a> {
     fields: BTreeMap<&'a str, Vec<Range<usize>>>,
     /// For each leaf, the innermost field around the leaf.
     owners: Vec<Option<&'a Member>>,
+    /// The outermost field that consists of the leaves from a start to an end.
+    groups: BTreeMap<(usize, usize), &'a Member>,
 }
 
 impl<'a> Comparison<'a> {
@@ -229,8 +231,9 @@ impl<'a> Comparison<'a> {
         if has_moved || from.leaves.len() != to.leaves.len() {
             return Ok(None);
         }
-        for owners in from.owners.iter().zip(&to.owners) {
-            let (Some(written), Some(read)) = owners else { continue };
+        let owners = from.owners.iter().zip(&to.owners).filter_map(|(from, to)| from.zip(*to));
+        let groups = from.groups.iter().filter_map(|(at, from)| Some((*from, *to.groups.get(at)?)));
+        for (written, read) in owners.chain(groups) {
             self.charge(written.names.len() + read.names.len())?;
             if to.has_field(written) || from.has_field(read) {
                 continue;
@@ -264,6 +267,9 @@ impl<'a> Comparison<'a> {
                     let start = out.leaves.len();
                     self.flatten(layout, field.node, Some(field), depth + 1, out)?;
                     self.charge(field.names.len())?;
+                    if start < out.leaves.len() {
+                        out.groups.insert((start, out.leaves.len()), field);
+                    }
                     for name in &field.names {
                         out.fields.entry(name).or_default().push(start..out.leaves.len());
                     }

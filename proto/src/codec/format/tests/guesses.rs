@@ -113,3 +113,17 @@ fn word_is_removed_and_restored() {
     assert_ne!(without_exact(&format), format);
     assert_eq!(with_exact(&without_exact(&format)), format);
 }
+
+#[test]
+fn replaced_struct_field_of_a_regrouped_state_is_refused() {
+    structs! {
+        Money { cents: u32 }
+        Before { fee: Money, a: u32, b: u32 }
+        Regrouped { fee: Money, group: Ab }
+        Replaced { tax: Money, group: Ab }
+    }
+    let before = || plain(Before { fee: Money { cents: 5 }, a: 1, b: 500 });
+    let regrouped = Regrouped { fee: Money { cents: 5 }, group: AB };
+    assert_eq!(read_for(Usage::State, before()), Ok(plain(regrouped)));
+    assert_refused(read_for::<Plain<Replaced>>(Usage::State, before()), "`fee`");
+}
