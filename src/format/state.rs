@@ -35,7 +35,7 @@ pub(crate) fn encode_state<S: RemoteMessage>(
     kept: Option<&KeptFields>,
 ) -> Result<(String, Vec<u8>), CodecError> {
     let Some(kept) = kept else { return Ok((with_codec::<S>(codec), bytes)) };
-    let bytes = kept.add_to(bytes).map_err(|fault| descriptor::<S>().error(fault))?;
+    let bytes = kept.add_to(&bytes).map_err(|fault| descriptor::<S>().error(fault))?;
     Ok((kept.format.clone(), bytes))
 }
 

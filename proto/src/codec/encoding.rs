@@ -4,6 +4,7 @@
 //! therefore be a constant, and choosing an encoding for a peer does not allocate.
 
 use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::bincode::{has_omitted, take_omitted};
 use super::format::{Descriptor, Evolution, Parts};
@@ -183,23 +184,40 @@ impl<M: RemoteMessage> Encoding<M> {
     /// type would misread. A type whose samples have passed is checked only if it omits a field.
     #[doc(hidden)]
     #[inline(always)]
-    pub fn encode_sent(&'static self, message: &M, out: &mut Vec<u8>) -> Result<(), CodecError> {
+    pub fn encode_sent(&self, message: &M, out: &mut Vec<u8>) -> Result<(), CodecError> {
         debug_assert!(out.is_empty());
-        if const { Slot::of(M::MANIFEST) }.is_trusted(std::ptr::from_ref(self).addr()) {
-            self.encode(message, out)?;
-            if !has_omitted() {
-                return Ok(());
+        if const { Slot::of(M::MANIFEST) }.is_trusted(self.verdict_key()) {
+            // The box keeps the result in a register.
+            let encode = || (self.encode)(message, out).map_err(Box::new);
+            match catch_unwind(AssertUnwindSafe(encode)) {
+                Ok(Ok(())) if !has_omitted() => return Ok(()),
+                Ok(Ok(())) => {}
+                Ok(Err(fault)) => return Err(self.fail(*fault, out)),
+                Err(_) => return Err(self.fail(CodecFault::Panicked, out)),
             }
         }
         self.encode_doubtful(message, out)
     }
 
+    /// Identifies the code that writes and reads the type. The address of the encoding would not
+    /// do, because each use of a constant may have its own copy.
+    #[inline(always)]
+    fn verdict_key(&self) -> usize {
+        self.checked.map_or(0, |checked| checked as usize)
+    }
+
+    #[cold]
+    fn fail(&self, fault: CodecFault, out: &mut Vec<u8>) -> CodecError {
+        out.clear();
+        self.descriptor.error(fault)
+    }
+
     #[cold]
     #[inline(never)]
-    fn encode_doubtful(&'static self, message: &M, out: &mut Vec<u8>) -> Result<(), CodecError> {
+    fn encode_doubtful(&self, message: &M, out: &mut Vec<u8>) -> Result<(), CodecError> {
         let slot = const { Slot::of(M::MANIFEST) };
-        let address = std::ptr::from_ref(self).addr();
-        if !take_omitted() && slot.is_trusted_or(address, &|| needs_no_check(&self.descriptor)) {
+        let decide = || needs_no_check(&self.descriptor);
+        if !take_omitted() && slot.is_trusted_or(self.verdict_key(), &decide) {
             self.encode(message, out)?;
             if !take_omitted() {
                 return Ok(());

@@ -438,15 +438,19 @@ pub fn encode_own<M: RemoteMessage>(message: &M, out: &mut Vec<u8>) -> Result<()
     }
 }
 
-/// Adds the field that bincode cannot read to the error of decoding this build's own `bytes`.
+/// Adds the responsible field to the error of decoding this build's own encoding of `value`.
 #[doc(hidden)]
 #[must_use]
-pub fn name_unreadable_field<M: RemoteMessage>(mut error: CodecError, bytes: &[u8]) -> CodecError {
-    let is_own = (error.codec, error.manifest) == (M::Codec::NAME, M::MANIFEST);
-    let traced = const { Descriptor::of::<M>() }.traced().filter(|_| is_own);
-    let field = traced.and_then(|traced| traced.describe_opaque_part(bytes));
-    if let (CodecFault::Decode(reason), Some(field)) = (&mut error.fault, field) {
-        *reason = format!("{reason}; {}", shorten(field));
+pub fn name_unreadable_field<M: RemoteMessage>(mut error: CodecError, value: &M) -> CodecError {
+    let is_failed =
+        |it: &&Encoding<M>| (it.codec(), it.manifest()) == (error.codec, error.manifest);
+    let encoding = M::ENCODINGS.iter().copied().flatten().find(is_failed);
+    let refusal =
+        encoding.and_then(|it| it.encode_checked(value, &mut Vec::new(), Check::SENT).err());
+    if let (CodecFault::Decode(reason), Some(CodecFault::Encode(field))) =
+        (&mut error.fault, refusal.map(|refusal| refusal.fault))
+    {
+        *reason = format!("{reason}; {field}");
     }
     error
 }

@@ -12,11 +12,12 @@ impl Registry {
     /// Reports a value that is about to be stored, if this build cannot decode it.
     pub(crate) fn check_readable<M: RemoteMessage>(
         &self,
+        value: &M,
         codec: &str,
         manifest: &str,
         bytes: &[u8],
     ) {
-        if let Err(error) = check_round_trip::<M>(codec, manifest, bytes) {
+        if let Err(error) = check_round_trip(value, codec, manifest, bytes) {
             self.report_unreadable("a value was stored that this build cannot decode", &error);
         }
     }
@@ -34,6 +35,7 @@ impl Registry {
 ///
 /// Bytes in another version or codec than the type's own are meant for another build, and pass.
 pub(crate) fn check_round_trip<M: RemoteMessage>(
+    value: &M,
     codec: &str,
     manifest: &str,
     bytes: &[u8],
@@ -42,7 +44,7 @@ pub(crate) fn check_round_trip<M: RemoteMessage>(
         return Ok(());
     }
     match decode_reply::<M>(None, &format!("{codec}:{manifest}"), bytes) {
-        Err(DecodeError::Codec(error)) => Err(name_unreadable_field::<M>(error, bytes)),
+        Err(DecodeError::Codec(error)) => Err(name_unreadable_field(error, value)),
         _ => Ok(()),
     }
 }

@@ -276,7 +276,7 @@ where
         };
         let progress = (self.records.as_ref().map_or(0, Records::bytes), state.len() as u64);
         // The previous snapshot stays, and with it the records that the state is rebuilt from.
-        if let Err(error) = check_round_trip::<S>(codec, S::MANIFEST, &state) {
+        if let Err(error) = check_round_trip(&self.state, codec, S::MANIFEST, &state) {
             let message = "a snapshot was not stored, because this build cannot decode it";
             core.diagnostics().report_unreadable(message, &error);
             self.last_snapshot = Some(progress);

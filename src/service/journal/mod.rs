@@ -405,7 +405,7 @@ impl<M: RemoteMessage> Journal<M> {
         if bytes.len() > limit {
             return Err(JournalError::TooLarge { size: bytes.len(), limit });
         }
-        self.core.diagnostics().check_readable::<M>(codec, M::MANIFEST, &bytes);
+        self.core.diagnostics().check_readable(message, codec, M::MANIFEST, &bytes);
         let format = FormatName { codec, manifest: format::without_codec::<M>() };
         Ok(WriteOp::Append { journal: Arc::clone(&self.name), format, message: bytes })
     }

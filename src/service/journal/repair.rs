@@ -104,7 +104,7 @@ impl StoredState {
     pub async fn replace_type<S: RemoteMessage>(self, state: &S) -> Result<bool, JournalError> {
         let mut bytes = Vec::new();
         let codec = encode_stored(state, &mut bytes, || true)?;
-        check_round_trip::<S>(codec, S::MANIFEST, &bytes)?;
+        check_round_trip(state, codec, S::MANIFEST, &bytes)?;
         Ok(self.write(Some((format::with_codec::<S>(codec), bytes))).await?)
     }
 

@@ -334,7 +334,7 @@ impl<V: RemoteMessage> State<V> {
                 (codec, V::MANIFEST, format::with_codec::<V>(codec), bytes)
             }
         };
-        self.core.diagnostics().check_readable::<V>(codec, manifest, &bytes);
+        self.core.diagnostics().check_readable(value, codec, manifest, &bytes);
         let content = Content::Value { wire_name: format!("{codec}:{manifest}"), bytes };
         let format = format::fit(&format, self.core.settings.inbound.max_message);
         let interned = format.contains('~').then(|| Interned::new(&format, Supplier::Member));

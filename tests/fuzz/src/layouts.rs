@@ -101,7 +101,7 @@ fn read<R: RemoteMessage>(usage: Usage, format: &str, payload: &[u8]) -> bool {
 fn check_kept<R: RemoteMessage>(state: &R, kept: &KeptFields) {
     let mut own = Vec::new();
     encode(state, &mut own).expect("a decoded state can be encoded");
-    let committed = kept.add_to(own.clone()).expect("the kept fields have a place");
+    let committed = kept.add_to(&own).expect("the kept fields have a place");
     match convert::<R>(Usage::State, &kept.format, &committed) {
         Ok(Some(again)) => assert_eq!((again.bytes, again.kept.as_ref()), (own, Some(kept))),
         other => panic!("{other:?} for {kept:?}"),

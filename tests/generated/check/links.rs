@@ -70,6 +70,7 @@ async fn share(judge: &mut Judge, sender: &Node, receiver: &Node) {
             Ok(()) => Outcome::Lost,
             Err(error) => Outcome::NotWritten(error.to_string()),
         };
+        judge.note_written(sender).await;
         for _ in 0..ATTEMPTS {
             if matches!(outcome, Outcome::Lost) {
                 sleep(PAUSE).await;

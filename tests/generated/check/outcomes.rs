@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tellwire::Node;
 use tellwire::admin::Admin;
+use tellwire::diagnostic::Code;
 use tellwire::node::Observed;
 use tokio::time::{sleep, timeout};
 
@@ -80,12 +81,12 @@ impl Outcomes {
     }
 }
 
-/// Returns the text of the nodes' diagnostics about guessed names.
-pub(crate) async fn guesses(nodes: &[&Node]) -> String {
+/// Returns the text of the nodes' diagnostics with this code.
+pub(crate) async fn diagnostics(nodes: &[&Node], code: Code) -> String {
     let mut diagnostics = Vec::new();
     for node in nodes {
         diagnostics.extend(Admin::new(node, &node.address()).unwrap().diagnostics().await.unwrap());
     }
-    diagnostics.retain(|diagnostic| diagnostic.code.as_str() == "message.guessed");
+    diagnostics.retain(|diagnostic| diagnostic.code == code);
     format!("{diagnostics:?}")
 }

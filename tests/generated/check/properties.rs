@@ -6,10 +6,11 @@
 
 use tellwire::Node;
 use tellwire::codec::schema::{self, Change, SchemaTable, Scope};
+use tellwire::diagnostic::Code;
 
 use crate::builds::Direction;
 use crate::meaning::Meaning;
-use crate::outcomes::{Outcome, guesses};
+use crate::outcomes::{Outcome, diagnostics};
 use crate::pairs::{self, Kind, Obstacle, Sample, Side, Value};
 
 /// A way from a writer to a reader.
@@ -38,6 +39,8 @@ pub(crate) struct Judge {
     pub(crate) violations: Vec<String>,
     samples: Vec<Sample>,
     changes: Vec<Change>,
+    /// The writers' reports of the values that they have stored, but cannot decode.
+    unreadable: String,
 }
 
 impl Path {
@@ -60,7 +63,13 @@ impl Judge {
         // A project keeps the earlier table as text.
         let old: SchemaTable = old.with_layouts().to_string().parse().unwrap();
         let changes = [old.changes_to(&new), old.refusals_between(&new)].concat();
-        Self { direction, is_copy: false, violations: Vec::new(), samples, changes }
+        let unreadable = String::new();
+        Self { direction, is_copy: false, violations: Vec::new(), samples, changes, unreadable }
+    }
+
+    /// Collects the writer's reports after it has accepted a record or a shared value.
+    pub(crate) async fn note_written(&mut self, writer: &Node) {
+        self.unreadable += &diagnostics(&[writer], Code::MessageUnreadable).await;
     }
 
     /// Returns the writer's samples with their indexes.
@@ -131,7 +140,7 @@ impl Judge {
         let on_return = of_kind(sample, Kind::AbsorbingVariant).filter(|_| path.is_round_trip());
         let guessable: Vec<_> = of_kind(sample, Kind::Guessable).chain(on_return).collect();
         if !evolves && !path.is_written_back() && !guessable.is_empty() {
-            let guesses = guesses(readers).await;
+            let guesses = diagnostics(readers, Code::MessageGuessed).await;
             let is_reported = guessable.iter().any(|obstacle| is_named(obstacle, &guesses));
             return (!is_reported).then_some("guessed without a diagnostic");
         }
@@ -152,6 +161,13 @@ impl Judge {
         if self.is_mismatch() {
             let is_predicted = self.changes.iter().any(Change::is_incompatible);
             return (!is_predicted).then_some("not predicted by `SchemaTable`");
+        }
+        // Such a value is stored although its own type cannot decode it, with a diagnostic.
+        let is_for_others = matches!(path, Path::Journal | Path::SharedState);
+        if is_for_others
+            && of_kind(sample, Kind::Miswritten).any(|it| is_named(it, &self.unreadable))
+        {
+            return None;
         }
         // An opaque part can be neither converted nor compared.
         let is_opaque = has(sample, Kind::Opaque) || has(sample, Kind::ChangedOpaque);

@@ -63,6 +63,7 @@ async fn write(judge: &mut Judge, store: &Store) -> Vec<Item> {
                 }
             }
         }
+        judge.note_written(&program.node).await;
     }
     program.stop().await;
     items

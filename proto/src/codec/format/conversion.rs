@@ -124,8 +124,9 @@ impl KeptFields {
     /// Adds the fields to this program's encoding of the state.
     ///
     /// # Errors
-    /// Returns `CodecFault` if a nested field cannot be placed, because the state has an opaque part.
-    pub fn add_to(&self, state: Vec<u8>) -> Result<Vec<u8>, CodecFault> {
+    /// Returns `CodecFault` if a field cannot be placed, because the state omits a field or has an
+    /// opaque part.
+    pub fn add_to(&self, state: &[u8]) -> Result<Vec<u8>, CodecFault> {
         let mut state = self.nested.insert_into(state).map_err(|fault| match fault {
             CodecFault::Decode(reason) => {
                 CodecFault::Encode(format!("the fields of another build cannot be kept: {reason}"))

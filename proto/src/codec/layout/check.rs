@@ -116,7 +116,7 @@ impl Disagreement<'_> {
                 "{subject} is written where its type reads something else; check the serde \
                  attributes `skip_serializing` and `skip_deserializing`"
             ),
-            Cause::Kind => format!(
+            Cause::Width | Cause::Kind => format!(
                 "{subject} is written as another kind of value than its type reads; check that \
                  `serialize_with` and `deserialize_with` agree"
             ),
@@ -133,7 +133,7 @@ impl Disagreement<'_> {
 }
 
 /// What an error says about an opaque part.
-pub(super) const UNREADABLE: &str = "is not read back from bincode as it was written; a type such \
+const UNREADABLE: &str = "is not read back from bincode as it was written; a type such \
                                      as `serde_json::Value` needs a self-describing codec";
 /// Bytes that nearly every type can read as a further field.
 const PADDING: [u8; 64] = [0; 64];

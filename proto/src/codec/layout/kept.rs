@@ -98,15 +98,14 @@ impl Insertions {
         self.bytes.iter().map(|(path, bytes)| size_of_val(&path[..]) + bytes.len()).sum()
     }
 
-    /// Inserts the fields into a value in the reader's layout.
-    pub(in crate::codec) fn insert_into(&self, value: Vec<u8>) -> Result<Vec<u8>, CodecFault> {
-        if self.bytes.is_empty() {
-            return Ok(value);
-        }
+    /// Inserts the fields into a value in the reader's layout. Fails if the value lacks a field of
+    /// that layout, whose place a kept field would take.
+    pub(in crate::codec) fn insert_into(&self, value: &[u8]) -> Result<Vec<u8>, CodecFault> {
         let mut limits = Rewritten::new(value.len());
         let mut out = Vec::with_capacity(value.len() + self.size());
-        self.copy_struct(ROOT, &mut Path::new(), &mut limits, &mut &value[..], &mut out)?;
-        Ok(out)
+        let mut input = value;
+        self.copy_struct(ROOT, &mut Path::new(), &mut limits, &mut input, &mut out)?;
+        if input.is_empty() { Ok(out) } else { Err(CodecFault::Trailing { extra: input.len() }) }
     }
 
     fn copy_struct(

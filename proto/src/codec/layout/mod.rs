@@ -14,7 +14,6 @@
 //! | `serializer` | Writes a value, and notes where it disagrees with its layout |
 //! | `check` | Refuses a value that its own type would read as another value |
 //! | `sample` | Finds the types whose values need no check |
-//! | `locate` | Names the opaque part of a value that cannot be decoded |
 //! | `compare` | Matches the fields and variants of two layouts |
 //! | `mapping` | Turns the comparison into the steps of a conversion |
 //! | `rewrite` | Runs these steps on the writer's bytes, without a Rust type |
@@ -34,7 +33,6 @@ mod deserializer;
 #[cfg(feature = "json")]
 mod json;
 mod kept;
-mod locate;
 mod mapping;
 mod outline;
 mod predict;

@@ -37,6 +37,8 @@ pub(super) struct Disagreement<'a> {
 pub(super) enum Cause {
     /// The layout does not describe the part.
     Opaque,
+    /// The layout has a scalar with the same encoding, such as a narrower integer.
+    Width,
     /// The layout has another name at this position.
     Name,
     /// The layout has another kind of value, or another number of elements.
@@ -143,17 +145,31 @@ impl<'w, 'a> Place<'w, 'a> {
         selected
     }
 
+    /// Returns whether the layout has this scalar. If it has another node, notes a disagreement.
+    #[inline]
+    fn expect_scalar(&mut self, scalar: Scalar) -> bool {
+        match self.expected {
+            Some(Node::Scalar(own)) if *own == scalar => true,
+            Some(Node::Scalar(own))
+                if own.is_encoded_like(scalar) || scalar.is_encoded_like(*own) =>
+            {
+                self.walker.disagree(Cause::Width, None);
+                false
+            }
+            _ => self.expect(|_| None::<()>).is_some(),
+        }
+    }
+
     #[inline]
     fn scalar(
         mut self,
         scalar: Scalar,
         write: impl FnOnce(&mut Writer<'a>) -> Result<(), WriteError>,
     ) -> Result<Digest, WriteError> {
-        let described =
-            self.expect(|node| matches!(node, Node::Scalar(own) if *own == scalar).then_some(()));
+        let is_described = self.expect_scalar(scalar);
         let start = self.walker.writer.out.len();
         write(&mut self.walker.writer)?;
-        let content = self.walker.writer.out.get(start..).filter(|_| described.is_none());
+        let content = self.walker.writer.out.get(start..).filter(|_| !is_described);
         Ok(self.walker.digest((scalar as u8, content)))
     }
 

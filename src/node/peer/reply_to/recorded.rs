@@ -127,12 +127,12 @@ impl Recorder {
         for encoding in R::ENCODINGS.iter().copied().flatten().chain(in_json) {
             if format::is_listed(&self.accepted, encoding.codec(), encoding.manifest()) {
                 encode_checked(encoding, reply, &mut payload)?;
-                diagnostics.check_readable::<R>(encoding.codec(), encoding.manifest(), &payload);
+                diagnostics.check_readable(reply, encoding.codec(), encoding.manifest(), &payload);
                 return Ok((encoding.descriptor().format(), payload));
             }
         }
         let codec = encode_stored(reply, &mut payload, || self.may_frame)?;
-        diagnostics.check_readable::<R>(codec, R::MANIFEST, &payload);
+        diagnostics.check_readable(reply, codec, R::MANIFEST, &payload);
         Ok((format::with_codec::<R>(codec), payload))
     }
 

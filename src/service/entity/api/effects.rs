@@ -62,7 +62,7 @@ impl Context {
         if payload.len() > journal.max_bytes {
             return Err(EffectError::TooLarge { size: payload.len(), limit: journal.max_bytes });
         }
-        self.core().diagnostics().check_readable::<E>(codec, E::MANIFEST, &payload);
+        self.core().diagnostics().check_readable(event, codec, E::MANIFEST, &payload);
         let op = journal.append_op(codec, payload);
         self.stage(op)
     }

@@ -229,7 +229,7 @@ fn state_codec<H: EncodedEntity>(handler: &Arc<H>, initial: &Encoded) -> StateCo
         }),
         encode_stored: Box::new(|actor, _| Ok(actor.get::<Hosted<H>>().state.encoded.clone())),
         // Only the handler knows the type of the state.
-        check_stored: |_, _| Ok(()),
+        check_stored: |_, _, _| Ok(()),
         #[cfg(feature = "admin")]
         format: || "",
         check_format: |_| {},

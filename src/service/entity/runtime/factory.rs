@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use super::turns::indexes::Index;
 use super::{ActorVtable, AnyActor, BoxFuture};
 use crate::codec::Encoding;
-use crate::codec::{CodecError, CodecFault, DecodeError, RemoteMessage};
+use crate::codec::{CodecError, CodecFault, DecodeError, RemoteMessage, name_unreadable_field};
 use crate::diagnostic::{Code, Diagnostic, Subject, SubjectKind};
 use crate::event::brief;
 use crate::format::{self, KeptFields, State, Usage};
@@ -118,8 +118,9 @@ pub(crate) struct StateCodec {
     /// The wire name is a [stored format](crate::format), which `unpack` also accepts, but which
     /// must not be sent to a peer.
     pub(crate) encode_stored: Box<EncodeStored>,
-    /// Fails if `unpack` would fail on the result of `encode_stored`.
-    pub(crate) check_stored: fn(&Core, &Encoded) -> Result<(), DecodeError>,
+    /// Fails if `unpack` would fail on the result of `encode_stored`. The last argument is the
+    /// state that was encoded.
+    pub(crate) check_stored: fn(&Core, &Encoded, &dyn Any) -> Result<(), DecodeError>,
     /// Replaces the state of an actor with an earlier state, and keeps the rest of the actor.
     pub(crate) restore: Box<Restore>,
     /// Reports the type of the state if it is unsafe to store.
@@ -179,15 +180,7 @@ impl StateCodec {
                 let (wire_name, payload) = format::encode_state::<S>(encoded, actor.kept())?;
                 Ok(Encoded { wire_name, payload })
             }),
-            check_stored: |core, state| {
-                format::decode_for::<S>(
-                    Usage::State,
-                    &core.registry,
-                    &state.wire_name,
-                    &state.payload,
-                )
-                .map(drop)
-            },
+            check_stored: check_stored::<S>,
             #[cfg(feature = "admin")]
             format: format::of::<S>,
             check_format: crate::service::journal::check_stored_format::<S>,
@@ -203,6 +196,19 @@ impl StateCodec {
             }),
         }
     }
+}
+
+fn check_stored<S: RemoteMessage>(
+    core: &Core,
+    encoded: &Encoded,
+    state: &dyn Any,
+) -> Result<(), DecodeError> {
+    let Encoded { wire_name, payload } = encoded;
+    let decoded = format::decode_for::<S>(Usage::State, &core.registry, wire_name, payload);
+    decoded.map(drop).map_err(|error| match (error, state.downcast_ref::<S>()) {
+        (DecodeError::Codec(error), Some(state)) => name_unreadable_field(error, state).into(),
+        (error, _) => error,
+    })
 }
 
 /// Decodes a state that this node may write back, and reports the fields that it would then delete.
@@ -238,7 +244,7 @@ fn with_kept(mut state: Encoded, actor: &AnyActor) -> Result<Encoded, CodecFault
         |kept: &&KeptFields| format::wire_name(&kept.format) == format::wire_name(&state.wire_name);
     if let Some(kept) = actor.kept().filter(is_same_type).filter(|_| has_layout) {
         state.wire_name.clone_from(&kept.format);
-        state.payload = kept.add_to(state.payload)?;
+        state.payload = kept.add_to(&state.payload)?;
     }
     Ok(state)
 }

@@ -55,7 +55,7 @@ pub(crate) fn encode_message<M: RemoteMessage>(
 ) -> Result<(String, Vec<u8>), EffectError> {
     check_stored_format::<M>(core);
     let (codec, bytes) = encode_payload(core, message)?;
-    core.diagnostics().check_readable::<M>(codec, M::MANIFEST, &bytes);
+    core.diagnostics().check_readable(message, codec, M::MANIFEST, &bytes);
     Ok((format::with_codec::<M>(codec), bytes))
 }
 
@@ -67,6 +67,6 @@ pub(crate) fn encode_own_message<M: RemoteMessage>(
 ) -> Result<(String, Vec<u8>), EffectError> {
     check_stored_format::<M>(core);
     let (codec, bytes) = encode_payload(core, message)?;
-    check_round_trip::<M>(codec, M::MANIFEST, &bytes).map_err(EffectError::Undecodable)?;
+    check_round_trip(message, codec, M::MANIFEST, &bytes).map_err(EffectError::Undecodable)?;
     Ok((format::with_codec::<M>(codec), bytes))
 }

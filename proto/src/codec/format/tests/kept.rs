@@ -5,7 +5,7 @@ use super::*;
 /// Reads a state as an `R`, and returns the format and the bytes of a commit of `changed`.
 fn commit<R: RemoteMessage>((format, bytes): &(String, Vec<u8>), changed: R) -> (String, Vec<u8>) {
     let kept = convert::<R>(Usage::State, format, bytes).unwrap().unwrap().kept.unwrap();
-    let bytes = kept.add_to(write(&changed).1).unwrap();
+    let bytes = kept.add_to(&write(&changed).1).unwrap();
     (kept.format, bytes)
 }
 
@@ -81,4 +81,21 @@ fn state_refuses_a_field_inside_an_option_or_a_tuple() {
     assert_refused(in_option, "set `entity.ignore` to `x.v1.M:b`");
     assert_refused(read_for::<Plain<(A,)>>(Usage::State, evolving((AB,))), "`b` is present");
     assert_refused(read_for::<Plain<A>>(Usage::State, evolving(Some(AB))), "`b` is present");
+}
+
+#[test]
+fn kept_field_does_not_take_the_place_of_an_omitted_field() {
+    fn or_none<'de, D: serde::Deserializer<'de>>(input: D) -> Result<Option<u8>, D::Error> {
+        Ok(Option::deserialize(input).unwrap_or(None))
+    }
+    structs! {
+        Older { #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "or_none")] note: Option<u8> }
+        Newer { note: Option<u8>, tags: Vec<u8> }
+    }
+    let (format, bytes) = write(&evolving(Newer { note: Some(1), tags: vec![9] }));
+    let kept =
+        convert::<Plain<Older>>(Usage::State, &format, &bytes).unwrap().unwrap().kept.unwrap();
+    assert!(kept.add_to(&write(&plain(Older { note: Some(2) })).1).is_ok());
+    let omitting = kept.add_to(&write(&plain(Older { note: None })).1);
+    assert!(matches!(omitting, Err(CodecFault::Encode(_))), "{omitting:?}");
 }

@@ -152,6 +152,25 @@ fn one_sided_attributes_are_refused_if_they_change_the_value() {
 }
 
 #[test]
+fn harmless_wider_integer_is_not_blamed() {
+    types! {
+        #[serde(from = "u32")] struct Cents(u64);
+        struct OneWay {
+            cents: Cents,
+            #[serde(skip_deserializing)] total: u32,
+            #[serde(skip_serializing)] discount: u32,
+        }
+    }
+    impl From<u32> for Cents {
+        fn from(cents: u32) -> Self {
+            Self(cents.into())
+        }
+    }
+    assert_written(&Message(Cents(7)));
+    assert_refused(&Message(OneWay { cents: Cents(7), total: 90, discount: 0 }), "`total`");
+}
+
+#[test]
 fn names_that_differ_only_when_written_are_accepted() {
     types! {
         #[serde(rename_all(serialize = "SCREAMING-KEBAB-CASE"))]
@@ -182,7 +201,7 @@ fn field_that_bincode_cannot_read_is_named() {
     let bytes = stored(&message).unwrap();
     let fault = <Bincode as Codec<Message<Extensible>>>::decode(&bytes).unwrap_err();
     let error = Descriptor::of::<Message<Extensible>>().error(fault);
-    let error = name_unreadable_field::<Message<Extensible>>(error, &bytes);
+    let error = name_unreadable_field(error, &message);
     assert!(error.to_string().contains("`extra`"), "{error}");
 }
 

@@ -190,7 +190,7 @@ fn encode<V: RemoteMessage>(
     unknown: Option<UnknownFields>,
 ) -> Result<EncodedState, EffectError> {
     let (codec, bytes) = encode_payload(core, value)?;
-    check_round_trip::<V>(codec, V::MANIFEST, &bytes).map_err(EffectError::Undecodable)?;
+    check_round_trip(value, codec, V::MANIFEST, &bytes).map_err(EffectError::Undecodable)?;
     let kept = unknown.as_ref().and_then(|unknown| unknown.kept.as_ref());
     let (format, bytes) = format::encode_state::<V>((codec, bytes), kept)?;
     if let Some(unknown) = unknown.filter(|unknown| !unknown.dropped.is_empty()) {

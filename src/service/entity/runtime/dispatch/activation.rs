@@ -127,10 +127,11 @@ impl Access {
         base: Version,
     ) -> impl Future<Output = Result<Version, PersistError>> + use<'a> {
         let state = self.runtime.encode_state(&self.core, actor);
+        let checked = state.iter().flatten().next().map(|state| self.check_decodes(state, actor));
         let entries = self.runtime.entries_of(actor, None);
         async move {
             let state = state?;
-            if let Some(Err(error)) = state.as_ref().map(|state| self.check_decodes(state)) {
+            if let Some(Err(error)) = checked {
                 self.report_unstorable(&error);
                 return Ok(base);
             }
@@ -148,11 +149,15 @@ impl Access {
     }
 
     /// Fails if a state that is about to be stored could not be loaded again.
-    pub(crate) fn check_decodes(&self, state: &Encoded) -> Result<(), PersistError> {
+    pub(crate) fn check_decodes(
+        &self,
+        state: &Encoded,
+        actor: &AnyActor,
+    ) -> Result<(), PersistError> {
         let runtime = &self.runtime;
         let codec = runtime.factory.codec.as_ref().filter(|_| runtime.store.is_some());
-        let checked = codec.map_or(Ok(()), |codec| (codec.check_stored)(&self.core, state));
-        checked.map_err(|error| {
+        let Some(codec) = codec else { return Ok(()) };
+        (codec.check_stored)(&self.core, state, (codec.state)(actor)).map_err(|error| {
             PersistError::Unencodable(format!("it could not be decoded again: {error}"))
         })
     }

@@ -271,7 +271,7 @@ impl Task {
         else {
             return Ok(());
         };
-        self.access.check_decodes(&state)?;
+        self.access.check_decodes(&state, &cached.actor)?;
         if state.payload.len() > LARGE_STATE_BYTES && runtime.store.is_some() {
             let message = "a state exceeds 256 KiB, and each change writes all of it";
             let detail = format!("`{}` has {} bytes", OneLine(&entity.key), state.payload.len());
