@@ -17,6 +17,7 @@ use std::{env, fs};
 
 use crate::edits::Pair;
 
+#[expect(clippy::print_stdout, reason = "Cargo reads the output of a build script")]
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=generator");
     println!("cargo::rerun-if-env-changed=TELLWIRE_PAIRS");
