@@ -102,7 +102,7 @@ def cargo_commands(release: Release) -> dict[str, list[str]]:
     features = "cli,postgres" if has_cli else "tokio/rt-multi-thread"
     options = ["--quiet", "--locked", "--package=tellwire", f"--features={features}"]
     # The node is a binary, because an example would need the dev-dependencies.
-    node = ["cargo", "rustc", *options, "--bin=mixed_node", "--"]
+    node = ["cargo", "rustc", *options, "--bin=mixed_node", "--", "--cfg=released"]
     commands = {"mixed_node": node + [f'--cfg=lacks="{lacked.value}"' for lacked in lacks]}
     if has_cli:
         commands["tellwire"] = ["cargo", "build", *options, "--bin=tellwire"]

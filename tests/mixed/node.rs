@@ -2,7 +2,8 @@
 //! compile against the current version, and against each release in `builds.py`.
 //!
 //! For each capability that a release lacks, the script sets the configuration option
-//! `lacks = "…"`. The oldest release also lacks the feature `cli`.
+//! `lacks = "…"`, and for every release the option `released`. The oldest release also lacks the
+//! feature `cli`.
 //!
 //! The first argument selects the mode. Each node prints its address, and runs until its standard
 //! input closes.
@@ -12,6 +13,7 @@
 //! - `--member [SEED]` uses only remoting and membership, and takes commands from standard input.
 //! - `--host URL [SEED]` hosts persistent entities, and takes commands from standard input.
 //! - `--readable-host URL [SEED]` also makes the states readable, and indexes them.
+//! - `--evolving URL [SEED]` hosts an entity whose types differ between the two versions.
 //! - `--client [SEED]…` takes commands as a client of such hosts.
 //! - `--database` runs a PostgreSQL server instead of a node, and prints its URL.
 #![expect(clippy::print_stdout, reason = "the script reads the address")]
@@ -31,6 +33,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
         [mode, url, seeds @ ..] if mode == "--host" || mode == "--readable-host" => {
             storage::run_host(url, seeds).await
         }
+        #[cfg(all(feature = "cli", not(lacks = "collections")))]
+        [mode, url, seeds @ ..] if mode == "--evolving" => evolving::run(url, seeds).await,
         #[cfg(all(feature = "cli", not(lacks = "receipts")))]
         [mode, seeds @ ..] if mode == "--client" => storage::run_client(seeds).await,
         #[cfg(all(feature = "cli", feature = "testkit", unix))]
@@ -434,5 +438,100 @@ mod states {
 
     fn json(state: Option<String>) -> String {
         state.map_or("null".to_owned(), |state| format!("{state:?}"))
+    }
+}
+
+/// An entity whose state and message have other layouts in a release than in the current version.
+#[cfg(all(feature = "cli", not(lacks = "collections")))]
+mod evolving {
+    use std::error::Error;
+    use std::io;
+    use std::time::Duration;
+
+    use serde::{Deserialize, Serialize};
+    use tellwire::codec::Bincode;
+    use tellwire::node::Context;
+    use tellwire::time::Schedule;
+    use tellwire::{BoxError, Node, Store};
+
+    use super::endpoint;
+    use super::storage::TIMEOUT;
+
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct Game {
+        seats: Seats,
+        reminders: u32,
+    }
+
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct Seats {
+        /// The current version must keep this field, and a release must find it again.
+        #[cfg(released)]
+        streak: u32,
+        moves: Vec<u32>,
+    }
+
+    #[cfg(released)]
+    #[derive(Serialize, Deserialize)]
+    struct Move {
+        from: u32,
+        to: u32,
+    }
+
+    #[cfg(not(released))]
+    #[derive(Serialize, Deserialize)]
+    struct Move {
+        to: u32,
+        from: u32,
+    }
+
+    tellwire::remote_messages! {
+        table GAMES, codec = Bincode;
+        "mixed.v1.Game" => Game { evolve },
+        "mixed.v1.Move" => Move,
+    }
+
+    /// Answers `shards`, and `move FROM TO` with the owner's view of the game.
+    pub(super) async fn run(url: &str, seeds: &[String]) -> Result<(), Box<dyn Error>> {
+        let store = Store::connect(url).await?;
+        let seed = seeds.first().cloned().unwrap_or_else(endpoint);
+        let node = Node::builder("Mixed").listen(endpoint()).seeds([seed]).start().await?;
+        let games = node.entities_with("game", Game::default(), play);
+        let games = games.shards(16).persist_in(&store).start()?;
+        println!("{}", node.address());
+        while let Some(line) = tokio::task::spawn_blocking(|| io::stdin().lines().next()).await? {
+            match line?.split(' ').collect::<Vec<_>>()[..] {
+                ["shards"] => println!("{}", games.shards().len()),
+                ["move", key, from, to] => {
+                    let next = Move { from: from.parse()?, to: to.parse()? };
+                    let reply = node.entity("game", key).ask(&next, TIMEOUT).await;
+                    println!("{}", reply.unwrap_or_else(|error| format!("failed {error:?}")));
+                }
+                _ => return Err("unknown command".into()),
+            }
+        }
+        node.shutdown(TIMEOUT).await;
+        Ok(())
+    }
+
+    /// Records a move as two digits. The move from 0 to 0 only reads the game.
+    async fn play(game: &mut Game, next: Move, cx: &mut Context) -> Result<(), BoxError> {
+        let reminder = Move { from: 8, to: 9 };
+        if (next.from, next.to) == (reminder.from, reminder.to) {
+            game.reminders += 1;
+            return Ok(());
+        } else if next.to > 0 {
+            game.seats.moves.push(10 * next.from + next.to);
+            cx.set_reminder("tick", Schedule::every(Duration::from_secs(1)), &reminder)?;
+        }
+        #[cfg(released)]
+        let streak = {
+            game.seats.streak += u32::from(next.to > 0);
+            game.seats.streak.to_string()
+        };
+        #[cfg(not(released))]
+        let streak = "unknown";
+        let moves = Vec::from_iter(game.seats.moves.iter().map(u32::to_string)).join(",");
+        Ok(cx.reply(&format!("{streak} {moves} {}", game.reminders))?)
     }
 }

@@ -23,6 +23,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from builds import DEFAULT_RELEASES, RELEASES, build_new, build_release
+from layouts import LayoutsScenario
 from load import LoadScenario
 from membership import MembershipScenario
 from processes import (
@@ -53,6 +54,7 @@ DATABASE_SCENARIOS: list[
     (Capability.ENTITIES, StorageScenario),
     (Capability.POSTS, RollbackScenario),
     (Capability.POSTS, CollectionsScenario),
+    (Capability.COLLECTIONS, LayoutsScenario),
     (Capability.ENTITIES, RolloutScenario),
     (Capability.ENTITIES, StatesScenario),
     (Capability.RECEIPTS, LoadScenario),
