@@ -31,6 +31,8 @@
 //! This module depends only on the registry and reads no files, so the caller decides where to
 //! store the table.
 
+mod change;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
@@ -38,6 +40,7 @@ use std::str::FromStr;
 use litemap::LiteMap;
 use thiserror::Error;
 
+pub use self::change::{Build, Change, Scope};
 use super::accepted::parse_schema;
 use super::format::{Refusal, TypeOutline};
 use super::grammar::{is_codec_name, is_manifest};
@@ -67,107 +70,6 @@ struct ManifestRow {
     /// The codec names, with the preferred codec first.
     codecs: Vec<String>,
     schema: Option<u64>,
-}
-
-/// A change to a manifest since a table was committed.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Change {
-    /// The manifest was added. This change is compatible.
-    Added {
-        /// The manifest.
-        manifest: String,
-    },
-    /// The manifest was removed. Messages from peers that still send the manifest are refused.
-    Gone {
-        /// The manifest.
-        manifest: String,
-    },
-    /// The schema hash has changed or was removed. Messages from peers with a different hash are
-    /// refused, so a changed type needs `evolve` or a new manifest.
-    Schema {
-        /// The manifest.
-        manifest: String,
-        /// The committed hash.
-        before: u64,
-        /// The current hash, or `None` if the schema is no longer compared.
-        after: Option<u64>,
-    },
-    /// The manifest now has a schema hash. This change is compatible.
-    SchemaAdded {
-        /// The manifest.
-        manifest: String,
-    },
-    /// The preferred codec has changed. A peer that supports only the old codec cannot decode the
-    /// messages unless the codec is negotiated with the peer.
-    FirstCodec {
-        /// The manifest.
-        manifest: String,
-        /// The previous preferred codec.
-        before: String,
-        /// The current preferred codec.
-        after: String,
-    },
-    /// An additional codec is accepted. This change is compatible.
-    CodecAdded {
-        /// The manifest.
-        manifest: String,
-        /// The added codec.
-        codec: String,
-    },
-    /// A codec is no longer accepted. Messages from peers that still send the codec are refused.
-    CodecGone {
-        /// The manifest.
-        manifest: String,
-        /// The removed codec.
-        codec: String,
-    },
-    /// The schema hash of a type that declares `evolve` has changed. This change counts as
-    /// compatible, because builds match the type's fields by name. If both tables have the type's
-    /// layout, [`Refused`](Self::Refused) reports the differences that cannot be converted.
-    Evolved {
-        /// The manifest.
-        manifest: String,
-    },
-    /// One of the builds refuses values that the other build writes. This change is incompatible
-    /// if `scope` is [`Scope::Always`].
-    #[non_exhaustive]
-    Refused {
-        /// The manifest.
-        manifest: String,
-        /// The build that refuses the values.
-        reader: Build,
-        /// The fields and variants that lead to the difference, separated by dots. The path is
-        /// empty if the value differs as a whole.
-        path: String,
-        /// The values that are refused.
-        scope: Scope,
-        /// A description of the difference, for people.
-        reason: String,
-    },
-}
-
-/// One of the two builds that [`SchemaTable::changes_to`] compares.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Build {
-    /// The build of the committed table, which runs during a rollout and after a rollback.
-    Earlier,
-    /// The build of the table that it is compared with.
-    Later,
-}
-
-/// The values that a build [refuses](Change::Refused).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Scope {
-    /// Every value that contains the path.
-    Always,
-    /// Only the values that the reader cannot represent: a variant that it lacks, a `None`, or a
-    /// number that does not fit. Only [`SchemaTable::refusals_between`] reports these.
-    SomeValues,
-    /// Only the states and rows of entities, whose next commit would lose or misread the path.
-    States,
 }
 
 /// An error parsing a line of a schema table.
@@ -329,72 +231,6 @@ impl ManifestRow {
             && fields.next().is_none();
         let codecs = codecs.split(',').map(str::to_owned).collect();
         is_valid.then(|| (manifest.to_owned(), Self { codecs, schema }))
-    }
-}
-
-impl Change {
-    /// Returns whether the change is incompatible, meaning that nodes of the committed build and
-    /// the current build may refuse each other's messages. Removing a schema hash also counts as
-    /// incompatible.
-    #[must_use]
-    pub fn is_incompatible(&self) -> bool {
-        match self {
-            Self::Gone { .. }
-            | Self::Schema { .. }
-            | Self::FirstCodec { .. }
-            | Self::CodecGone { .. } => true,
-            Self::Added { .. }
-            | Self::SchemaAdded { .. }
-            | Self::CodecAdded { .. }
-            | Self::Evolved { .. } => false,
-            Self::Refused { scope, .. } => *scope == Scope::Always,
-        }
-    }
-
-    /// Returns the manifest that has changed.
-    #[must_use]
-    pub fn manifest(&self) -> &str {
-        match self {
-            Self::Added { manifest }
-            | Self::Gone { manifest }
-            | Self::Evolved { manifest }
-            | Self::Refused { manifest, .. }
-            | Self::Schema { manifest, .. }
-            | Self::SchemaAdded { manifest }
-            | Self::FirstCodec { manifest, .. }
-            | Self::CodecAdded { manifest, .. }
-            | Self::CodecGone { manifest, .. } => manifest,
-        }
-    }
-}
-
-impl fmt::Display for Change {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "`{}` ", self.manifest())?;
-        match self {
-            Self::Added { .. } => f.write_str("is new"),
-            Self::Gone { .. } => f.write_str("was removed"),
-            Self::Schema { before, after: Some(after), .. } => {
-                write!(f, "has changed its schema from {before:016x} to {after:016x}")
-            }
-            Self::Schema { before, after: None, .. } => {
-                write!(f, "has lost its schema {before:016x}")
-            }
-            Self::Evolved { .. } => f.write_str("has evolved"),
-            Self::Refused { reader, path, scope, reason, .. } => {
-                let build = if *reader == Build::Earlier { "earlier" } else { "later" };
-                let place = if *scope == Scope::States { " in states and rows" } else { "" };
-                let subject =
-                    if path.is_empty() { "the value".into() } else { format!("`{path}`") };
-                write!(f, "is refused by the {build} build{place} if {subject} {reason}")
-            }
-            Self::SchemaAdded { .. } => f.write_str("has gained a schema"),
-            Self::FirstCodec { before, after, .. } => {
-                write!(f, "is sent as {after}, no longer as {before}")
-            }
-            Self::CodecAdded { codec, .. } => write!(f, "is accepted as {codec} too"),
-            Self::CodecGone { codec, .. } => write!(f, "is no longer accepted as {codec}"),
-        }
     }
 }
 

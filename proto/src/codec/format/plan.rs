@@ -336,7 +336,8 @@ const NO_TEXT: &str = "the writer has another layout, whose text is missing; add
     with the format that `codec::stored_format` gives in the writer's build";
 const GUESSED_LAYOUT: &str =
     "the writer has another layout, whose text is missing, so fields are read by position";
-const GUESSED_OPAQUE: &str = "the schema hash has changed, and a part that could not be traced is read as if it were unchanged";
+const GUESSED_OPAQUE: &str = "the schema hash has changed, and a part that could not be traced is \
+    read as if it were unchanged";
 const INVALID_EARLIER: &str = "`earlier` contains no valid layout; paste the whole format that \
     `verify` or `codec::stored_format` gives for the unchanged type";
 const TOO_LONG: &str = "the writer has another layout, which did not fit into the message or \

@@ -10,6 +10,7 @@
 //! | Module | Job |
 //! |---|---|
 //! | `trace` | Finds the layout of a type through its `Deserialize` |
+//! | `probe` | Makes one call of `Deserialize` for the tracer |
 //! | `text` | Prints and parses layouts |
 //! | `serializer` | Writes a value, and notes where it disagrees with its layout |
 //! | `check` | Refuses a value that its own type would read as another value |
@@ -36,6 +37,7 @@ mod kept;
 mod mapping;
 mod outline;
 mod predict;
+mod probe;
 mod replay;
 mod rewrite;
 mod sample;

@@ -6,9 +6,9 @@
 //! serde does not tell a writer when `skip_serializing_if` omits an element of a tuple. Each sample
 //! is therefore repeated with each such element empty.
 
+use super::probe::{BYTE_STRINGS, TEXTS};
 use super::scalar::{Scalar, Value, write};
 use super::serializer::Walker;
-use super::trace::{BYTE_STRINGS, TEXTS};
 use super::{Layout, Node, NodeId, ROOT, Traced};
 use crate::codec::catch_panic;
 

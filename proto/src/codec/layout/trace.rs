@@ -1,17 +1,16 @@
 //! The tracer, which finds the layout of a type by calling its `Deserialize` repeatedly.
 //!
-//! Each call is a *probe*. A probe follows a path to a field, variant or element, records what the
-//! type requests there, and then fails on purpose, so that no validator sees a value. Only the
-//! earlier elements of a tuple must be built, from *samples*. If a type accepts no sample, the
-//! later elements are opaque.
+//! Each call is a [probe](super::probe). If a type accepts no sample, the later elements of its
+//! tuple are opaque.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
-use super::deserializer::{Container, Request, STOP, Source, Stop};
-use super::scalar::{Scalar, Value};
+use super::deserializer::{Container, Request};
+use super::probe::{FieldNames, Finding, Goal, probe};
+use super::scalar::Scalar;
 use super::{
     Layout, MAX_DEPTH, MAX_LAYOUT_BYTES, Member, Node, NodeId, Traceable, UNIT, layout_hash,
 };
@@ -93,10 +92,6 @@ struct Tracer {
     /// The number of requests that probes may still answer.
     requests_left: Cell<usize>,
 }
-
-/// For the names of each struct so far, a list without the aliases. A sample must not give a field
-/// twice.
-type FieldNames = BTreeMap<&'static [&'static str], Vec<&'static str>>;
 
 /// A field or a variant whose content has not been traced yet.
 struct Untraced {
@@ -268,207 +263,8 @@ impl Tracer {
         }
     }
 
-    /// Runs a probe. If the probe fails early, varies the latest sample, which is the likely cause.
     fn probe(&self, goal: Goal) -> Option<Finding> {
-        let mut choices = Vec::new();
-        for _ in 0..MAX_ATTEMPTS {
-            let mut probe = Probe {
-                path: &self.path,
-                goal,
-                field_names: &self.field_names,
-                frames: Vec::new(),
-                choices: &choices,
-                samples: 0,
-                requests_left: &self.requests_left,
-                finding: None,
-            };
-            let stop = self.traceable.run(&mut probe, None).err();
-            if let Some(Finding::Missing(field)) = &mut probe.finding {
-                *field = stop.and_then(|stop| stop.missing_field);
-            }
-            // A probe that has used up its path has not failed because of a sample.
-            if probe.finding.is_some() || probe.has_arrived() {
-                return probe.finding;
-            }
-            let samples = probe.samples;
-            choices.resize(samples, 0);
-            let latest = choices.last_mut().filter(|choice| **choice + 1 < TEXTS.len())?;
-            *latest += 1;
-        }
-        None
-    }
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Goal {
-    /// The type's request at the end of the path.
-    Request,
-    /// The identifier of the last name on the path.
-    Identifier,
-    /// The field that a struct misses if it gets as many fields as the last step of the path says.
-    Missing,
-}
-
-#[derive(Clone, Copy)]
-enum Finding {
-    Scalar(Scalar),
-    Container(Request),
-    Identifier(Option<u64>),
-    Missing(Option<&'static str>),
-}
-
-struct Probe<'a> {
-    /// The rest of the path.
-    path: &'a [usize],
-    goal: Goal,
-    field_names: &'a FieldNames,
-    frames: Vec<Frame>,
-    /// For each sample in turn, which of its alternatives is used.
-    choices: &'a [usize],
-    samples: usize,
-    requests_left: &'a Cell<usize>,
-    finding: Option<Finding>,
-}
-
-/// An open container.
-struct Frame {
-    request: Request,
-    /// The step that the path takes, or `None` within a sample.
-    target: Option<usize>,
-    /// The number of elements or names that have been presented.
-    presented: usize,
-    /// Whether the current element is a sample.
-    is_sampling: bool,
-}
-
-impl Probe<'_> {
-    fn is_sampling(&self) -> bool {
-        self.frames.last().is_some_and(|frame| frame.is_sampling)
-    }
-
-    fn has_arrived(&self) -> bool {
-        let is_at_target = |frame: &Frame| !frame.is_sampling && frame.presented > 0;
-        self.path.is_empty() && self.frames.last().is_some_and(is_at_target)
-    }
-
-    /// Ends the probe. A type may ignore the error and continue, so only the first finding counts.
-    fn finish(&mut self, finding: Finding) -> Stop {
-        if self.path.is_empty() {
-            self.finding.get_or_insert(finding);
-        }
-        STOP
-    }
-
-    fn count_request(&self) -> Result<(), Stop> {
-        self.requests_left.set(self.requests_left.get().checked_sub(1).ok_or(STOP)?);
-        Ok(())
-    }
-
-    fn next_choice(&mut self) -> usize {
-        self.samples += 1;
-        self.choices.get(self.samples - 1).copied().unwrap_or(0)
-    }
-
-    fn frame(&mut self) -> Result<&mut Frame, Stop> {
-        self.frames.last_mut().ok_or(STOP)
-    }
-}
-
-impl Source<'static> for Probe<'_> {
-    fn scalar(&mut self, scalar: Scalar) -> Result<Value<'static>, Stop> {
-        self.count_request()?;
-        if !self.is_sampling() {
-            return Err(self.finish(Finding::Scalar(scalar)));
-        }
-        Ok(match scalar {
-            Scalar::Unit => Value::Unit,
-            Scalar::Bool => Value::Bool(false),
-            Scalar::F32 => Value::F32(1.0),
-            Scalar::F64 => Value::F64(1.0),
-            Scalar::Char => Value::Char('a'),
-            Scalar::Str => Value::Str(pick(&TEXTS, self.next_choice())?),
-            Scalar::Bytes => Value::Bytes(pick(&BYTE_STRINGS, self.next_choice())?),
-            _ => Value::Unsigned(pick(&[1, 0, 100], self.next_choice())?),
-        })
-    }
-
-    fn open(&mut self, request: &Request) -> Result<bool, Stop> {
-        self.count_request()?;
-        let mut request = *request;
-        let target = if self.is_sampling() {
-            if self.frames.iter().filter(|frame| frame.is_sampling).count() > MAX_SAMPLE_DEPTH {
-                return Err(STOP);
-            }
-            if request.container == Container::Seq {
-                request.length = self.next_choice() % 2;
-            }
-            None
-        } else {
-            let (step, rest) =
-                self.path.split_first().ok_or_else(|| self.finish(Finding::Container(request)))?;
-            self.path = rest;
-            Some(*step)
-        };
-        self.frames.push(Frame { request, target, presented: 0, is_sampling: target.is_none() });
-        Ok(target.is_some())
-    }
-
-    fn close(&mut self) -> Result<(), Stop> {
-        // A container on the path succeeds only if the type has ignored the probe's error.
-        self.frames.pop().filter(|frame| frame.target.is_none()).map(drop).ok_or(STOP)
-    }
-
-    fn next_element(&mut self, _: usize) -> Result<bool, Stop> {
-        let frame = self.frame()?;
-        let index = frame.presented;
-        frame.presented += 1;
-        let Some(target) = frame.target else { return Ok(index < frame.request.length) };
-        frame.is_sampling = index < target;
-        // A visitor that skips errors would never end if the container did not.
-        Ok(index <= target)
-    }
-
-    fn next_value(&mut self, _: usize) -> Result<(), Stop> {
-        let frame = self.frame()?;
-        frame.is_sampling = false;
-        if frame.target == Some(1) { Ok(()) } else { Err(STOP) }
-    }
-
-    fn next_name(&mut self) -> Result<Option<&'static str>, Stop> {
-        let seeks_missing = self.goal == Goal::Missing && self.path.is_empty();
-        let field_names = self.field_names;
-        let frame = self.frame()?;
-        let Frame { request: Request { container, names, .. }, target, presented, .. } = *frame;
-        frame.presented += 1;
-        let field = || field_names.get(names).map_or(names, Vec::as_slice).get(presented).copied();
-        match (target, container) {
-            (Some(count), _) if seeks_missing => {
-                frame.is_sampling = presented < count;
-                if frame.is_sampling {
-                    return Ok(field());
-                }
-                self.finish(Finding::Missing(None));
-                Ok(None)
-            }
-            (Some(_), _) if presented > 0 => Ok(None),
-            (Some(position), _) => Ok(Some(names.get(position).unwrap_or(&"\0"))),
-            // The variant changes with the depth, so that a sample of a recursive enum ends.
-            (None, Container::Enum) => {
-                pick(names, self.next_choice() + self.frames.len()).map(Some)
-            }
-            (None, _) => Ok(field()),
-        }
-    }
-
-    fn identify(&mut self, identifier: Option<u64>) -> Result<(), Stop> {
-        if self.goal == Goal::Identifier && self.has_arrived() {
-            return Err(self.finish(Finding::Identifier(identifier)));
-        }
-        Ok(())
-    }
-
-    fn skips_key(&self) -> bool {
-        self.frames.last().is_some_and(|frame| frame.target == Some(1))
+        probe(self.traceable, (&self.path, goal), &self.field_names, &self.requests_left)
     }
 }
 
@@ -479,30 +275,7 @@ fn is_array(visitor: &str) -> bool {
         .is_some_and(|path| path.starts_with("serde") && path.ends_with("::ArrayVisitor"))
 }
 
-fn pick<T: Copy>(alternatives: &[T], choice: usize) -> Result<T, Stop> {
-    choice.checked_rem(alternatives.len()).and_then(|it| alternatives.get(it)).copied().ok_or(STOP)
-}
-
 /// A position outside every list of names, for which a probe presents an unknown name.
 const UNKNOWN_NAME: usize = usize::MAX;
-/// The maximum number of calls for one probe, which allows for a few dozen validated samples.
-const MAX_ATTEMPTS: usize = 200;
 /// The maximum number of requests for one type, which bounds the time that tracing takes.
 const MAX_REQUESTS: usize = 1 << 20;
-const MAX_SAMPLE_DEPTH: usize = 16;
-/// Strings that common types accept: numbers, times, addresses and versions.
-pub(super) const TEXTS: [&str; 11] = [
-    "1",
-    "2000-01-01T00:00:00Z",
-    "2000-01-01",
-    "00:00:00",
-    "2000-01-01T00:00:00",
-    "a@example.com",
-    "https://example.com/",
-    "1.0.0",
-    "/user/a",
-    "tcp://System@127.0.0.1:1",
-    "00000000-0000-0000-0000-000000000000",
-];
-/// Byte strings with the lengths of common IDs and digests.
-pub(super) const BYTE_STRINGS: [&[u8]; 4] = [&[1; 16], &[1; 32], &[1; 12], &[1; 20]];
