@@ -13,8 +13,6 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::codec::parse_ignored;
-
 /// The settings of a node.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
@@ -668,6 +666,18 @@ impl SettingsError {
     }
 }
 
+/// Splits the setting `entity.ignore` into manifests and paths. A malformed entry is an `Err`.
+///
+/// An entry may have the quotes of the error message that it was copied from.
+pub(crate) fn parse_ignored(setting: &str) -> impl Iterator<Item = Result<(&str, &str), &str>> {
+    let entries = setting.split([',', '\n']).map(|entry| entry.trim().trim_matches(['`', '"']));
+    entries.filter(|entry| !entry.is_empty()).map(|entry| {
+        let (manifest, path) = entry.split_once(':').ok_or(entry)?;
+        let (manifest, path) = (manifest.trim(), path.trim());
+        (manifest.contains('.') && !path.is_empty()).then_some((manifest, path)).ok_or(entry)
+    })
+}
+
 fn ensure<T: PartialOrd + Debug>(
     name: &str,
     value: T,
@@ -714,6 +724,17 @@ pub(crate) const MAX_LEASE: Duration = Duration::from_secs(60);
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ignored_fields_need_a_manifest_and_a_path() {
+        let entries = Vec::from_iter(parse_ignored(" `a.v1.A:x.y`, b.v1.B : z,\n"));
+        assert_eq!(entries, [Ok(("a.v1.A", "x.y")), Ok(("b.v1.B", "z"))]);
+        for entry in ["lines.note", "a.v1.A:", "bincode:a.v1.A:note"] {
+            let mut settings = Settings::default();
+            settings.entity.ignore = entry.to_owned();
+            assert_eq!(settings.check().unwrap_err().knob, "entity.ignore", "{entry}");
+        }
+    }
 
     #[test]
     fn presets_are_valid() {

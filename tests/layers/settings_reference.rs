@@ -118,7 +118,8 @@ impl Sources {
 fn row(path: &str, docs: &str, [lan, local, wan]: Presets<'_>) -> String {
     let (description, rest) = docs.split_once(" Default: ").unwrap_or((docs, ""));
     let range = rest.find(" Range: ").map_or("", |start| &rest[start..]);
-    let mut default = format!("`{}`", format_value(lan));
+    let mut default =
+        if lan == "" { "Empty".to_owned() } else { format!("`{}`", format_value(lan)) };
     for (preset, value) in [("local", local), ("wan", wan)] {
         if format_value(value) != format_value(lan) {
             default += &format!("<br>{preset}: `{}`", format_value(value));

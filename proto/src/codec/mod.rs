@@ -46,7 +46,6 @@ use self::layout::{Check, Traceable, Traced};
 pub use self::part::Part;
 #[doc(hidden)]
 pub use self::reading::ReadOptions;
-pub(crate) use self::reading::parse_ignored;
 pub use self::registry::{CodecRegistry, DecodeError, RegistryError};
 #[doc(hidden)]
 pub use self::registry::{Mismatch, decode_reply, may_support_layouts};

@@ -13,12 +13,13 @@ use thiserror::Error;
 
 use super::accepted::{Accepted, EVOLVE, MAX_LIST_BYTES, MAX_NAMES};
 use super::macros::Linked;
-use super::reading::{ReadOptions, parse_ignored};
+use super::reading::ReadOptions;
 use super::{
     Codec, CodecEntry, CodecError, LAYOUTS, MADE, RemoteMessage, catch_panic, composite, shorten,
     untyped,
 };
 use crate::hash;
+use crate::settings::parse_ignored;
 
 /// The set of message types that a node accepts. Decodes messages by wire name.
 ///
