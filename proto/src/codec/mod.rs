@@ -446,10 +446,11 @@ pub fn name_unreadable_field<M: RemoteMessage>(mut error: CodecError, value: &M)
     let encoding = M::ENCODINGS.iter().copied().flatten().find(is_failed);
     let refusal =
         encoding.and_then(|it| it.encode_checked(value, &mut Vec::new(), Check::SENT).err());
-    if let (CodecFault::Decode(reason), Some(CodecFault::Encode(field))) =
-        (&mut error.fault, refusal.map(|refusal| refusal.fault))
-    {
-        *reason = format!("{reason}; {field}");
+    if let Some(CodecFault::Encode(field)) = refusal.map(|refusal| refusal.fault) {
+        error.fault = CodecFault::Decode(match error.fault {
+            CodecFault::Decode(reason) => format!("{reason}; {field}"),
+            fault => format!("{fault}; {field}"),
+        });
     }
     error
 }

@@ -30,7 +30,7 @@ async fn fill(store: &Store) {
 async fn check(store: &Store) {
     assert_each_build_reads_own_records(store).await;
     let snapshot = store.backend().snapshot("numbers", "bincode:bank.v1.Account").unwrap().unwrap();
-    let words = Vec::from_iter(snapshot.format.split(' ').filter(|word| !word.starts_with('~')));
+    let words = Vec::from_iter(snapshot.format.split(' ').filter(|it| !it.starts_with(['~', '!'])));
     assert_eq!(words.join(" "), format!("{STATE_FORMAT} bincode:tellwire.v1.u64"));
     let node = host::<RIGHT>(store).await;
     assert!(deposit(&node, "ada", 0).await.is_err());

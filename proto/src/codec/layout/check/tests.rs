@@ -206,6 +206,16 @@ fn field_that_bincode_cannot_read_is_named() {
 }
 
 #[test]
+fn omitted_field_is_named_if_bytes_remain_after_the_decoded_value() {
+    types! { struct Noted { order: Order, totals: Vec<u8> } }
+    let order = Order { coupon: None, items: Vec::new() };
+    let message = Message(Noted { order, totals: vec![7] });
+    let error = Descriptor::of::<Message<Noted>>().error(CodecFault::Trailing { extra: 1 });
+    let error = name_unreadable_field(error, &message);
+    assert!(error.to_string().contains("`order.coupon`"), "{error}");
+}
+
+#[test]
 fn writer_and_reader_have_the_same_depth_limit() {
     types! {
         enum Tree {
