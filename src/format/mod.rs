@@ -69,7 +69,7 @@ pub(crate) fn is_own<M: RemoteMessage>(format: &str) -> bool {
 }
 
 /// Returns whether the writer of a value has declared `evolve` for any of its types.
-#[cfg(feature = "store")]
+#[cfg(any(feature = "entities", feature = "store"))]
 pub(crate) fn is_marked(format: &str) -> bool {
     format.contains(" !evolve")
 }
