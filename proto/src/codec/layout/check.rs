@@ -67,9 +67,11 @@ impl Check {
         let Some(disagreement) = walker.disagreement else { return Ok(()) };
         let cause = disagreement.cause;
         let refusal = disagreement.describe();
-        // An opaque part casts no doubt on the other parts, which may be written differently each
-        // time, as an encrypted field is.
-        let trusted = traced.filter(|_| cause == Cause::Opaque).map(|traced| &*traced.layout);
+        // A field may be written differently each time, as an encrypted field is. If no byte seems
+        // to have moved, comparing only the parts that disagree keeps such a value from failing.
+        let digest = || walk(&mut Walker::digesting(&mut Vec::new(), None));
+        let is_partial = cause == Cause::Opaque || cause <= Cause::Name && digest()? != digest()?;
+        let trusted = traced.filter(|_| is_partial).map(|traced| &*traced.layout);
         let is_accepted = match self.digest_of_read(reread, out.split_at(start).1, trusted) {
             Some(read) => read == walk(&mut Walker::digesting(&mut Vec::new(), trusted))?,
             // The rest of a composite, or another build's variant, could complete the value.

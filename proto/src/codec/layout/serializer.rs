@@ -135,7 +135,7 @@ enum Expected<'a> {
 impl<'w, 'a> Place<'w, 'a> {
     /// Returns what `select` finds in the expected node. If it finds nothing, notes a disagreement.
     #[inline]
-    fn expect<T>(&mut self, select: impl FnOnce(&'a Node) -> Option<T>) -> Option<T> {
+    fn match_layout<T>(&mut self, select: impl FnOnce(&'a Node) -> Option<T>) -> Option<T> {
         let node = self.expected?;
         let selected = select(node);
         if selected.is_none() {
@@ -147,7 +147,7 @@ impl<'w, 'a> Place<'w, 'a> {
 
     /// Returns whether the layout has this scalar. If it has another node, notes a disagreement.
     #[inline]
-    fn expect_scalar(&mut self, scalar: Scalar) -> bool {
+    fn match_scalar(&mut self, scalar: Scalar) -> bool {
         match self.expected {
             Some(Node::Scalar(own)) if *own == scalar => true,
             Some(Node::Scalar(own))
@@ -156,7 +156,7 @@ impl<'w, 'a> Place<'w, 'a> {
                 self.walker.disagree(Cause::Width, None);
                 false
             }
-            _ => self.expect(|_| None::<()>).is_some(),
+            _ => self.match_layout(|_| None::<()>).is_some(),
         }
     }
 
@@ -166,7 +166,7 @@ impl<'w, 'a> Place<'w, 'a> {
         scalar: Scalar,
         write: impl FnOnce(&mut Writer<'a>) -> Result<(), WriteError>,
     ) -> Result<Digest, WriteError> {
-        let is_described = self.expect_scalar(scalar);
+        let is_described = self.match_scalar(scalar);
         let start = self.walker.writer.out.len();
         write(&mut self.walker.writer)?;
         let content = self.walker.writer.out.get(start..).filter(|_| !is_described);
@@ -203,7 +203,7 @@ impl<'w, 'a> Place<'w, 'a> {
     /// Writes the tag of an option, and returns the node of its content.
     fn option(&mut self, is_some: bool) -> Result<Option<NodeId>, WriteError> {
         self.walker.writer.serialize_bool(is_some)?;
-        Ok(self.expect(|node| if let Node::Option(id) = node { Some(*id) } else { None }))
+        Ok(self.match_layout(|node| if let Node::Option(id) = node { Some(*id) } else { None }))
     }
 
     /// Writes the index of a variant, and moves to the variant's content.
@@ -215,7 +215,7 @@ impl<'w, 'a> Place<'w, 'a> {
     ) -> Result<Option<(&'static str, Option<Cause>)>, WriteError> {
         self.walker.writer.serialize_u32(index)?;
         let variants =
-            self.expect(|node| if let Node::Enum(all) = node { Some(all) } else { None });
+            self.match_layout(|node| if let Node::Enum(all) = node { Some(all) } else { None });
         self.expected = None;
         if let Some(variants) = variants {
             match find(variants, index as usize, variant) {
@@ -378,19 +378,21 @@ impl<'w, 'a> Serializer for Place<'w, 'a> {
 
     fn serialize_seq(mut self, length: Option<usize>) -> Result<Parts<'w, 'a>, WriteError> {
         self.walker.writer.write_length(length)?;
-        let id = self.expect(|node| if let Node::Seq(id) = node { Some(*id) } else { None });
+        let id = self.match_layout(|node| if let Node::Seq(id) = node { Some(*id) } else { None });
         Ok(Parts { announced: length, ..self.open_repeated(id.map(|id| [id; 2]))? })
     }
 
     fn serialize_map(mut self, length: Option<usize>) -> Result<Entries<'w, 'a>, WriteError> {
         self.walker.writer.write_length(length)?;
-        let ids = self.expect(|node| if let Node::Map(ids) = node { Some(*ids) } else { None });
+        let ids =
+            self.match_layout(|node| if let Node::Map(ids) = node { Some(*ids) } else { None });
         let announced = length.map(|entries| entries.saturating_mul(2));
         Ok(Entries { parts: Parts { announced, ..self.open_repeated(ids)? }, key: 0 })
     }
 
     fn serialize_tuple(mut self, _: usize) -> Result<Parts<'w, 'a>, WriteError> {
-        let ids = self.expect(|node| if let Node::Tuple(ids) = node { Some(ids) } else { None });
+        let ids =
+            self.match_layout(|node| if let Node::Tuple(ids) = node { Some(ids) } else { None });
         self.open(ids.map(|ids| Expected::Elements(ids)))
     }
 
@@ -403,7 +405,7 @@ impl<'w, 'a> Serializer for Place<'w, 'a> {
     }
 
     fn serialize_struct(mut self, _: &'static str, _: usize) -> Result<Parts<'w, 'a>, WriteError> {
-        let fields = self.expect(Node::fields);
+        let fields = self.match_layout(Node::fields);
         self.open(fields.map(Expected::Fields))
     }
 

@@ -183,6 +183,28 @@ fn names_that_differ_only_when_written_are_accepted() {
 }
 
 #[test]
+fn other_name_does_not_refuse_a_field_that_is_written_differently_each_time() {
+    use std::sync::atomic::{AtomicU32, Ordering};
+    fn salted<S: Serializer>(_: &u32, serializer: S) -> Result<S::Ok, S::Error> {
+        static SALT: AtomicU32 = AtomicU32::new(0);
+        serializer.serialize_u32(SALT.fetch_add(1, Ordering::Relaxed))
+    }
+    types! {
+        struct Renamed {
+            #[serde(rename(serialize = "amount"))] cents: u8,
+            #[serde(serialize_with = "salted")] secret: u32,
+        }
+        struct OneWay {
+            #[serde(skip_deserializing)] total: u32,
+            #[serde(skip_serializing)] discount: u32,
+            #[serde(serialize_with = "salted")] secret: u32,
+        }
+    }
+    stored(&Message(Renamed { cents: 5, secret: 0 })).unwrap();
+    assert_names(stored(&Message(OneWay { total: 90, discount: 0, secret: 0 })), "`total`");
+}
+
+#[test]
 fn tolerated_omission_is_accepted_at_the_end_of_the_input() {
     let sets = || (0..20).map(|key| (key, (0..20).collect())).collect();
     let tolerant = |note| Message(Tolerant { sets: sets(), note });
