@@ -1,9 +1,6 @@
 //! The types of the IDs in [collections](super::collections).
 //!
-//! The first byte of an ID is its type, so a scan of the rows finds the types in use. The store
-//! also records each type that a complete scan has accepted. A record has the form of a
-//! [layout](super::layouts) that no value refers to, so earlier releases ignore the record, and
-//! keep it in their backups and copies.
+//! The first byte of an ID is its type, so a scan of the rows finds the types in use.
 //!
 //! A host may write rows before its scan has ended. Such a row is no evidence that the store had
 //! rows of that type, so its entity gets an [unverified](Revision::is_unverified) revision.
@@ -44,8 +41,11 @@ pub(crate) struct IdPage {
     pub(crate) next: Option<IdCursor>,
 }
 
-/// The record that a collection has, or has had, IDs of a type.
-pub(crate) struct IdRecord(StoredLayout);
+/// The record that an entity had rows of a type before it got an unverified revision.
+///
+/// Each change of a record adds a numbered [layout](super::layouts) that no value refers to, so
+/// earlier releases ignore the record, and keep it in their backups and copies.
+pub(crate) struct IdRecord(String);
 
 impl IdPage {
     /// Adds an ID of an entity with this revision.
@@ -58,20 +58,33 @@ impl IdPage {
 }
 
 impl IdRecord {
-    /// The text determines the name of the record, so it must be the same in every release.
+    /// The text determines the names of the layouts, so it must be the same in every release.
     pub(crate) fn new(kind: &str, collection: &str, id_type: impl Display) -> Self {
-        let text = format!("row IDs {id_type} {kind}/{collection}");
-        Self(StoredLayout { hash: layout_hash(&text), text: text.into() })
+        Self(format!("row IDs {id_type} {kind}/{collection}"))
     }
 
-    /// Returns whether the store has this record. May block.
-    pub(crate) fn exists(&self, store: &Store) -> Result<bool, StoreError> {
-        Ok(store.backend().about(&StoredLayout::name(self.0.hash))?.is_some())
+    /// Returns whether the record is set. May block.
+    pub(crate) fn is_set(&self, store: &Store) -> Result<bool, StoreError> {
+        Ok(self.changes(store)? % 2 == 1)
     }
 
-    /// Stores this record. A database receives it before the next write of this process.
-    pub(crate) async fn save(self, store: &Store) -> Result<(), StoreError> {
-        store.write(vec![WriteOp::AddLayout(self.0)]).await.map(drop)
+    /// Returns the operation that sets or clears the record, if one is needed. May block.
+    pub(crate) fn change(&self, store: &Store, to: bool) -> Result<Option<WriteOp>, StoreError> {
+        let changes = self.changes(store)?;
+        Ok(((changes % 2 == 1) != to).then(|| WriteOp::AddLayout(self.layout(changes))))
+    }
+
+    fn changes(&self, store: &Store) -> Result<u64, StoreError> {
+        let mut count = 0;
+        while store.backend().about(&StoredLayout::name(self.layout(count).hash))?.is_some() {
+            count += 1;
+        }
+        Ok(count)
+    }
+
+    fn layout(&self, change: u64) -> StoredLayout {
+        let text = format!("{} {change}", self.0);
+        StoredLayout { hash: layout_hash(&text), text: text.into() }
     }
 }
 

@@ -4,16 +4,15 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tellwire::diagnostic::Code;
-use tellwire::entity::{Collection, EntitiesError, Span, TypedEntityRef};
+use tellwire::entity::{Collection, EntitiesError, ReadError, Span, TypedEntityRef};
 use tellwire::node::EffectError;
 use tellwire::prelude::*;
 use tellwire::testkit::SimulatedDatabase;
 use tokio::time::sleep;
 
-use super::{ALL, Host, KEY, Notebook, Step, Steps, notebooks, put, rows};
+use super::{ALL, Host, KEY, NAMES, Notebook, Step, Steps, notebooks, put, rows};
 use crate::fixtures::{Backend, WAIT, eventually, problem, single_node};
-use crate::formats::{path, unpack};
-use crate::store_copy::copy;
+use crate::formats::unpack;
 
 const BY_TEXT: Collection<String, String> = Collection::new("lines");
 /// The reply for [`EffectError::RowIdType`].
@@ -51,22 +50,6 @@ async fn store_of_an_earlier_release_has_the_type_of_its_rows() {
     let Some(database) = Backend::database() else { return };
     database.sql(&std::fs::read_to_string("tests/golden/postgres-2-collections.sql").unwrap());
     assert_refused(&database.open().await).await;
-
-    let host = Host::start(&database).await;
-    let records = "SELECT value FROM tellwire.about WHERE value LIKE 'row IDs %lines'";
-    let record = eventually(async || {
-        host.run(&[Step::Count]).await;
-        database.sql(records).filter(|records| !records.is_empty())
-    });
-    let record = record.await;
-    assert_eq!(record, "row IDs numbers notebook/lines");
-    host.stop().await;
-
-    let (copied, backup, last) = (Backend::file(), Backend::file(), Backend::database().unwrap());
-    copy(&database, &copied).await;
-    copied.open().await.back_up(path(&backup)).await.unwrap();
-    copy(&backup, &last).await;
-    assert_eq!(last.sql(records), Some(record));
 }
 
 #[tokio::test]
@@ -89,18 +72,13 @@ async fn rows_are_found_behind_many_entities_without_any() {
 }
 
 #[tokio::test]
-async fn kind_starts_if_an_earlier_release_has_added_rows_of_its_type() {
+async fn rows_that_an_earlier_release_has_added_are_reported_by_both_builds() {
     let Some(backend) = Backend::database() else { return };
     let store = backend.open().await;
     let host = Host::on(single_node().await, &store);
-    let records = "SELECT value FROM tellwire.about WHERE value LIKE 'row IDs %lines'";
-    eventually(async || {
-        host.run(&[put(7, "paid"), Step::Count]).await;
-        backend.sql(records).filter(|records| !records.is_empty())
-    })
-    .await;
+    host.run(&[put(7, "paid"), Step::Count]).await;
     host.stop().await;
-    // The only text follows 1,100 entities with numbers, and the record does not mention texts.
+    // The only text follows 1,100 entities with numbers.
     backend.sql(
         "INSERT INTO tellwire.entities (kind, slot, key, format, state, generation) \
             SELECT kind, 0, n::text, format, state, generation \
@@ -109,6 +87,9 @@ async fn kind_starts_if_an_earlier_release_has_added_rows_of_its_type() {
             FROM tellwire.rows, generate_series(1, 1100) n; \
          UPDATE tellwire.rows SET id = decode('0137', 'hex') WHERE key = 'ada'",
     );
+    let host = Host::on(single_node().await, &store);
+    eventually(async || problem(&host.node, Code::EntityRowIdsMixed).await).await;
+    host.stop().await;
     let node = start_by_text(&store).await.unwrap();
     eventually(async || problem(&node, Code::EntityRowIdsMixed).await).await;
 }
@@ -125,7 +106,6 @@ async fn rows_of_both_types_are_reported_and_pages_have_the_declared_type() {
         host.stop().await;
         assert_eq!(put_text(&node, "7").await, "7");
         node.shutdown(WAIT).await;
-        backend.sql("DELETE FROM tellwire.about WHERE value LIKE 'row IDs %'");
 
         let node = start_by_text(&store).await.unwrap();
         eventually(async || problem(&node, Code::EntityRowIdsMixed).await).await;
@@ -150,6 +130,9 @@ async fn rows_of_another_type_never_look_missing_after_a_start_during_an_outage(
 
     let node = start_during_outage(&database).await;
     assert_eq!(ask(&node, "new", "7").await, "7");
+    let read = async |key| node.entity("notebook", key).read_rows(BY_TEXT, Span::all(), WAIT).await;
+    assert_eq!(read("new").await.unwrap().entries.len(), 1);
+    assert_eq!(read(KEY).await.unwrap_err(), ReadError::RowIdType("lines".to_owned()));
     for command in ["get", "7", "put", "get"] {
         assert_eq!(ask(&node, KEY, command).await, if command == "put" { "" } else { OTHER_TYPE });
     }
@@ -171,23 +154,52 @@ async fn rows_of_another_type_never_look_missing_after_a_start_during_an_outage(
     assert_eq!(ask(&node, KEY, "get").await, OTHER_TYPE);
     assert_eq!(ask(&node, KEY, "clear").await, "");
     assert_eq!(put_text(&node, "9").await, "9");
+    node.shutdown(WAIT).await;
+
+    // No number is left, so a later deploy that declares numbers is a mistake again.
+    let node = start_by_text(&database.connect().store()).await.unwrap();
+    assert_eq!(ask(&node, "new", "put").await, "");
+    sleep(AUDIT).await;
+    node.shutdown(WAIT).await;
+    let connection = database.connect();
+    connection.cut();
+    let host = Host::on(single_node().await, &connection.store());
+    connection.restore();
+    let write = Steps(vec![put(1, "paid")]);
+    host.node.entity_of::<Notebook>("newer").ask(&write, WAIT).await.unwrap().unwrap();
+    host.stop().await;
+    let host = Host::on(single_node().await, &database.connect().store());
+    let read = Steps(vec![ALL]);
+    assert!(host.node.entity_of::<Notebook>(KEY).ask(&read, WAIT).await.is_err());
 }
 
 #[tokio::test(start_paused = true)]
 async fn mixed_store_works_after_a_start_during_an_outage() {
     let database = SimulatedDatabase::new();
-    // Both builds start while the collection is empty.
-    let host = Host::on(single_node().await, &database.connect().store());
-    let node = start_by_text(&database.connect().store()).await.unwrap();
-    host.run(&[put(7, "paid")]).await;
-    host.stop().await;
-    assert_eq!(ask(&node, "old", "7").await, "7");
-    node.shutdown(WAIT).await;
-
+    mix(&database.connect().store(), &database.connect().store()).await;
     let node = start_during_outage(&database).await;
     assert_eq!(ask(&node, "new", "7").await, "7");
     sleep(AUDIT).await;
     assert_eq!(put_text(&node, "8").await, "8");
+}
+
+#[tokio::test]
+async fn mixed_store_works_after_its_only_row_of_the_declared_type_is_rewritten() {
+    let Some(backend) = Backend::database() else { return };
+    let store = backend.open().await;
+    mix(&store, &store).await;
+    // Only the scan needs this function.
+    backend.sql("ALTER FUNCTION pg_catalog.substr(bytea, int, int) RENAME TO hidden");
+    let node = start_by_text(&store).await.unwrap();
+    assert_eq!(ask(&node, KEY, "get").await, OTHER_TYPE);
+    // The second collection stays unverified, so the commit marks the entity.
+    assert_eq!(ask(&node, "old", "put").await, "");
+    assert_eq!(ask(&node, KEY, "get").await, "");
+    node.shutdown(WAIT).await;
+
+    backend.sql("ALTER FUNCTION pg_catalog.hidden(bytea, int, int) RENAME TO substr");
+    let node = start_by_text(&store).await.unwrap();
+    assert_eq!(ask(&node, KEY, "get").await, "");
 }
 
 #[tokio::test]
@@ -214,12 +226,7 @@ async fn mixed_store_starts_although_its_scan_is_slow() {
     let node = start_by_text(&store).await.unwrap();
     backend.sql("DROP VIEW tellwire.rows; ALTER TABLE tellwire.hidden RENAME TO rows");
     assert_eq!(ask(&node, "new", "7").await, "7");
-    let records = "SELECT value FROM tellwire.about WHERE value LIKE 'row IDs strings %lines'";
-    eventually(async || {
-        ask(&node, "new", "put").await;
-        backend.sql(records).filter(|records| !records.is_empty())
-    })
-    .await;
+    eventually(async || (ask(&node, "1", "get").await != OTHER_TYPE).then_some(())).await;
 }
 
 #[tokio::test]
@@ -240,14 +247,25 @@ async fn failing_scans_are_reported() {
     }
 }
 
-/// Returns a store without records, whose only row has a number and follows `count` entities.
+/// Stores a number in the entity [`KEY`], and a text in the entity `old`.
+async fn mix(for_numbers: &Store, for_texts: &Store) {
+    // Both builds start while the collection is empty.
+    let host = Host::on(single_node().await, for_numbers);
+    host.run(&[]).await;
+    let node = start_by_text(for_texts).await.unwrap();
+    host.run(&[put(7, "paid")]).await;
+    host.stop().await;
+    assert_eq!(ask(&node, "old", "7").await, "7");
+    node.shutdown(WAIT).await;
+}
+
+/// Returns a store whose only row has a number and follows `count` entities.
 async fn store_behind(backend: &Backend, count: usize) -> Store {
     let host = Host::start(backend).await;
     host.run(&[put(7, "paid")]).await;
     host.stop().await;
     backend.sql(&format!(
-        "DELETE FROM tellwire.about WHERE value LIKE 'row IDs %'; \
-         INSERT INTO tellwire.entities (kind, slot, key, format, state, generation, revision) \
+        "INSERT INTO tellwire.entities (kind, slot, key, format, state, generation, revision) \
             SELECT kind, 0, n::text, format, state, generation, revision \
             FROM tellwire.entities, generate_series(1, {count}) n"
     ));
@@ -273,7 +291,7 @@ async fn start_by_text(store: &Store) -> Result<Node, EntitiesError> {
     };
     let node = single_node().await;
     let builder = node.entities_with("notebook", 0_u64, handle).shards(16).persist_in(store);
-    builder.collection(BY_TEXT).start()?;
+    builder.readable().collection(BY_TEXT).collection(NAMES).start()?;
     Ok(node)
 }
 

@@ -2,12 +2,11 @@
 //!
 //! | Stored rows | Result |
 //! |---|---|
-//! | None, or only of the declared type | The kind starts, and the store records the type. |
+//! | None, or only of the declared type | The kind starts. |
 //! | Only of the other type | The kind does not start, because its rows would look missing. |
 //! | Of both types | The kind starts, and reports the rows that it cannot see. |
 //!
-//! Only rows cause a refusal, so the type of an empty collection can change. The records decide how
-//! many entities a host has to visit.
+//! Only rows cause a refusal, so the type of an empty collection can change.
 //!
 //! A refusal needs a complete scan. If the start cannot decide in time, the collection is
 //! *unverified*: the kind starts, and a turn cannot read it in an entity that has rows of the other
@@ -24,7 +23,7 @@ use crate::event::OneLine;
 use crate::node::clock::now;
 use crate::service::entity::error::EntitiesError;
 use crate::service::entity::pdu::rows::IdType;
-use crate::service::entity::storage::collections::DeclaredCollection;
+use crate::service::entity::storage::collections::{DeclaredCollection, set_record};
 use crate::service::entity::storage::store_clock::StoreClock;
 use crate::service::entity::storage::upkeep;
 use crate::store::id_types::{IdCursor, IdQuery, IdRecord};
@@ -42,7 +41,8 @@ struct Scan {
     found: Types,
     /// The types in the entities that no host has changed with an unverified collection.
     established: Types,
-    recorded: Types,
+    /// Whether the [`IdRecord`] of the declared type is set.
+    is_recorded: bool,
 }
 
 /// A set of the two types of IDs.
@@ -88,12 +88,11 @@ pub(crate) fn check(
     Ok(())
 }
 
-/// Verifies and records the types of the collections, and reports the rows of another type. Never
-/// returns.
+/// Verifies the types of the collections, and reports the rows of another type. Never returns.
 pub(crate) async fn audit(states: &States, collections: &[DeclaredCollection], clock: &StoreClock) {
     let findings = Findings(states);
     loop {
-        let delay = match find_mixed(states, collections).await {
+        let delay = match find_mixed(states, collections, clock).await {
             Ok(mixed) => {
                 findings.publish(&mixed);
                 if mixed.is_empty() {
@@ -111,34 +110,34 @@ pub(crate) async fn audit(states: &States, collections: &[DeclaredCollection], c
     }
 }
 
-/// Returns the collections that have rows of another type, and records the types of all.
+/// Returns the collections that have rows of another type. Any entity may have such rows, because
+/// an earlier release may have run since the last scan.
 async fn find_mixed<'a>(
     states: &States,
     collections: &'a [DeclaredCollection],
+    clock: &StoreClock,
 ) -> Result<Vec<&'a DeclaredCollection>, StoreError> {
     let mut mixed = Vec::new();
     for collection in collections {
         let mut scan = Scan::new(&states.store, Arc::clone(&states.kind.name), collection);
-        scan.in_background(states, Scan::read_records).await?;
         loop {
-            scan.in_background(states, Scan::advance).await?;
+            scan.advance_in_background(states).await?;
             if scan.permits_declared() {
                 collection.verification.pass();
             }
-            // With one recorded type, an earlier scan has covered the remaining entities.
-            let is_known = scan.found.has_other || scan.recorded.has_only_declared();
-            if scan.next.is_none() || is_known && collection.verification.has_passed() {
+            let has_passed = collection.verification.has_passed();
+            if scan.next.is_none() || has_passed && scan.found.has_other {
                 break;
+            } else if collections.iter().all(|collection| collection.verification.has_passed()) {
+                clock.ticker().sleep(STEP_INTERVAL).await;
             }
         }
         if scan.found.has_other {
             mixed.push(collection);
-        }
-        if scan.established.has_other && !scan.recorded.has_other {
-            scan.record(scan.declared.other()).save(&states.store).await?;
-        }
-        if collection.verification.has_passed() && !scan.recorded.has_declared {
-            scan.record(scan.declared).save(&states.store).await?;
+        } else {
+            // A type without rows must not count as proven after a later, mistaken deploy.
+            let record = IdRecord::new(&scan.kind, &scan.collection, scan.declared.other());
+            set_record(&states.core, &states.store, record, false).await?;
         }
     }
     Ok(mixed)
@@ -154,20 +153,16 @@ impl Scan {
             next: Some(IdCursor::default()),
             found: Types::default(),
             established: Types::default(),
-            recorded: Types::default(),
+            is_recorded: false,
         }
     }
 
     /// Scans until the answer is known, or until the deadline. Blocks.
     fn run_until(&mut self, deadline: Instant) -> Result<(), StoreError> {
         self.advance()?;
-        if !self.permits_declared() {
-            self.read_records()?;
-        }
         let mut steps = 1;
         while self.next.is_some() && !self.permits_declared() && now() < deadline {
-            let has_changed = self.found.has_other || self.recorded.has_only_other();
-            if !has_changed && steps >= MAX_STEPS {
+            if !self.found.has_other && steps >= MAX_STEPS {
                 break;
             }
             self.advance()?;
@@ -177,10 +172,9 @@ impl Scan {
     }
 
     /// Returns whether the collection is known to have had the declared type, or to have no other.
-    /// Rows count for more than records, because an earlier release records nothing.
     fn permits_declared(&self) -> bool {
         self.established.has_declared
-            || self.recorded.has_only_declared() && !self.established.has_other
+            || self.is_recorded && self.found.has_declared
             || self.next.is_none() && !self.found.has_other
     }
 
@@ -193,30 +187,17 @@ impl Scan {
         self.found.add(&page.types, self.declared);
         self.established.add(&page.established, self.declared);
         self.next = page.next;
+        if self.found.has_declared && !self.permits_declared() {
+            let record = IdRecord::new(&self.kind, &self.collection, self.declared);
+            self.is_recorded = record.is_set(&self.store)?;
+        }
         Ok(())
     }
 
-    /// Reads the recorded types. Blocks.
-    fn read_records(&mut self) -> Result<(), StoreError> {
-        self.recorded = Types {
-            has_declared: self.record(self.declared).exists(&self.store)?,
-            has_other: self.record(self.declared.other()).exists(&self.store)?,
-        };
-        Ok(())
-    }
-
-    fn record(&self, id_type: IdType) -> IdRecord {
-        IdRecord::new(&self.kind, &self.collection, id_type)
-    }
-
-    /// Runs a blocking step on one of the store's threads.
-    async fn in_background(
-        &mut self,
-        states: &States,
-        step: fn(&mut Self) -> Result<(), StoreError>,
-    ) -> Result<(), StoreError> {
+    /// Visits the next entities on one of the store's threads.
+    async fn advance_in_background(&mut self, states: &States) -> Result<(), StoreError> {
         let mut scan = self.clone();
-        let read = move || step(&mut scan).map(|()| scan);
+        let read = move || scan.advance().map(|()| scan);
         let result = states.store.run_blocking(&states.core, read).await;
         let interrupted = || states.store.backend().store_error("the read was interrupted");
         *self = result.ok_or_else(interrupted)??;
@@ -228,10 +209,6 @@ impl Types {
     fn add(&mut self, first_bytes: &BTreeSet<u8>, declared: IdType) {
         self.has_declared |= first_bytes.contains(&(declared as u8));
         self.has_other |= first_bytes.contains(&(declared.other() as u8));
-    }
-
-    fn has_only_declared(self) -> bool {
-        self.has_declared && !self.has_other
     }
 
     fn has_only_other(self) -> bool {
@@ -269,13 +246,15 @@ impl Drop for Findings<'_> {
     }
 }
 
-/// The steps after which a kind starts unverified, unless the rows or the records show that
-/// the type has changed. A new collection of a large kind must not delay the start.
+/// The steps after which a kind starts unverified, unless the rows show that the type has
+/// changed. A new collection of a large kind must not delay the start.
 const MAX_STEPS: usize = 20;
 
 /// The time after which the start of a kind takes only the first step for each collection.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The pause between the steps of a scan that no collection is waiting for.
+const STEP_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// The interval at which a host checks whether the rows of another type still exist.
 const RESCAN_INTERVAL: Duration = Duration::from_secs(3_600);

@@ -15,7 +15,7 @@ use crate::node::{Envelope, ReplyTo};
 use crate::service::entity::error::is_unsupported;
 use crate::service::entity::pdu::rows::{ReadRows, RowSelection};
 use crate::service::entity::pdu::states::{
-    LONG_POLL, Read, ReadAnswer, Refusal, Subject, Versioned,
+    LONG_POLL, Read, ReadAnswer, Refusal, Rows, Subject, Versioned,
 };
 use crate::service::entity::routing::reference::EntityRef;
 
@@ -131,7 +131,8 @@ impl Call {
                 self.check_backlog()?;
                 let max_bytes = self.asker.peer().max_message().min(selection.max_bytes);
                 let selection = RowSelection { max_bytes, ..selection.clone() };
-                states.rows(&self.key, selection, &self.read.accepted).await.map(ReadAnswer::Page)
+                let rows = states.rows(&self.key, selection, &self.read.accepted).await?;
+                Ok(ReadAnswer::Page(rows.unwrap_or_else(Rows::of_another_type)))
             }
         }
     }

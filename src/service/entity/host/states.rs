@@ -105,14 +105,20 @@ impl States {
         collection.ok_or_else(|| Refusal::UnknownCollection(brief(name, MAX_NAME_BYTES)))
     }
 
-    /// Reads a page of an entity's rows, in one of the `accepted` wire names if possible.
+    /// Reads a page of an entity's rows, in one of the `accepted` wire names if possible. Returns
+    /// `None` if the page would miss rows, because they have another type of ID.
     pub(crate) async fn rows(
         &self,
         key: &Arc<str>,
         selection: RowSelection,
         accepted: &[String],
-    ) -> Result<Rows, Refusal> {
+    ) -> Result<Option<Rows>, Refusal> {
         let collection = self.collection(&selection.collection)?;
+        if !collection.verification.has_passed()
+            && collection.hides_rows(&self.kind.name, key, |query| self.store.rows(query)).await?
+        {
+            return Ok(None);
+        }
         let range = selection.range.bounded().of_type(collection.id_type);
         let query = collection.query(&self.kind.name, key, range);
         let limit = query.limit;
@@ -121,8 +127,8 @@ impl States {
         let mut rows = Vec::from_iter(stored.rows.into_iter().map(row));
         let values = rows.iter_mut().map(|row| &mut row.state).collect();
         self.runtime.transcode_rows(&self.core, collection, values, accepted).await;
-        Ok(fit(Rows { rows, has_more: stored.has_more }, selection.max_bytes)
-            .emptied_if_zero(limit))
+        let page = fit(Rows { rows, has_more: stored.has_more }, selection.max_bytes);
+        Ok(Some(page.emptied_if_zero(limit)))
     }
 }
 

@@ -133,6 +133,7 @@ impl Inspector {
             RowSelection { collection: collection.into(), range, max_bytes: PAGE_BYTES };
         let rows = self.states.rows(&key.into(), selection, from_ref(&declared.json_name)).await;
         let rows = rows.map_err(|refusal| ReadError::from(refusal).to_string())?;
+        let rows = rows.ok_or_else(|| ReadError::RowIdType(collection.to_owned()).to_string())?;
         let listed = |Row { value, state, .. }| {
             let fields = by_name(&state.format, &state.bytes.0);
             (id_text(&value), Shown::new(state, fields))

@@ -149,6 +149,12 @@ impl Action {
 }
 
 impl Rows {
+    /// Returns a page with an ID of no type, which every release reports as `RowIdType`.
+    pub(crate) fn of_another_type() -> Self {
+        let state = Payload::from((String::new(), Vec::new()));
+        Self { rows: vec![Row { value: Vec::new(), key: String::new(), state }], has_more: false }
+    }
+
     /// Returns the position of the next page, if there is one.
     pub(crate) fn next(&self, query: Fingerprint) -> Option<Cursor> {
         let last = self.rows.last().filter(|_| self.has_more)?;

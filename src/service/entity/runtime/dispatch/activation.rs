@@ -15,6 +15,7 @@ use crate::service::entity::runtime::EntityRuntime;
 use crate::service::entity::runtime::actor::AnyActor;
 use crate::service::entity::runtime::turns::access::Access;
 use crate::service::entity::runtime::turns::turn::{Input, TurnEnd};
+use crate::service::entity::storage::collections::{endangers_proof, keep_proof};
 use crate::service::entity::storage::persistence::{
     Commit, PersistError, Stored, Version, version_of,
 };
@@ -99,6 +100,12 @@ impl Task {
         if !is_wanted(&stored) {
             self.absence = Absence::Retired;
             return Ok(());
+        }
+        let store = runtime.store.as_ref();
+        if let Some(store) = store.filter(|own| endangers_proof(own.collections(), stored.revision))
+        {
+            let kept = keep_proof(&access.core, store.store(), &access.entity, store.collections());
+            Box::pin(kept).await.map_err(PersistError::from_store)?;
         }
         access.core.gate.opened(self.pass).await;
         let mut actor = runtime.build_actor(&access.core, &access.entity, stored.state.as_ref())?;

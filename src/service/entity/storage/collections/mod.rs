@@ -1,13 +1,14 @@
 //! The collections of a kind: their declarations, and the deletion of forgotten rows.
 
 mod overlay;
+mod verification;
 mod view;
 
 use std::any::TypeId;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+pub(crate) use self::verification::{Verification, endangers_proof, keep_proof, set_record};
 pub(crate) use self::view::{RowView, UnknownFields};
 use super::store_clock::StoreClock;
 use super::upkeep;
@@ -31,26 +32,11 @@ pub(crate) struct DeclaredCollection {
     pub(crate) json_name: String,
 }
 
-/// Whether the stored rows are known to permit the declared type of IDs. Until then, each read of a
-/// turn also looks for rows of the other type.
-#[derive(Default)]
-pub(crate) struct Verification(AtomicBool);
-
 /// Rows with their encoded IDs, in the order of their range.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct EncodedPage {
     pub(crate) rows: Vec<(Vec<u8>, EncodedState)>,
     pub(crate) has_more: bool,
-}
-
-impl Verification {
-    pub(crate) fn has_passed(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn pass(&self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
 }
 
 impl DeclaredCollection {

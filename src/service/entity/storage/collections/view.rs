@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::overlay::Overlay;
+use super::verification::are_verified;
 use super::{DeclaredCollection, EncodedPage};
 use crate::format::KeptFields;
 use crate::node::clock::now;
@@ -301,8 +302,7 @@ impl RowView {
 
     /// An entity stays marked as unverified, because a later commit keeps its earlier rows.
     fn next_revision(&self, latest: Revision, random: u64) -> Revision {
-        let is_verified = |collection: &DeclaredCollection| collection.verification.has_passed();
-        if !latest.is_unverified() && self.collections.iter().all(is_verified) {
+        if !latest.is_unverified() && are_verified(&self.collections) {
             Revision::from_random(random)
         } else {
             Revision::unverified_from_random(random)
@@ -316,18 +316,10 @@ impl RowView {
         collection: &DeclaredCollection,
         revisions: &[Revision],
     ) -> Result<(), EffectError> {
-        let first_of = |id_type| {
-            let range = RowRange { limit: 1, ..RowRange::all() }.of_type(id_type);
-            self.read_stored(turn, collection.query(&self.kind, &self.key, range), revisions)
-        };
-        if first_of(collection.id_type.other()).await?.rows.is_empty() {
-            return Ok(());
-        }
-        let declared = first_of(collection.id_type).await?;
-        if declared.rows.is_empty() || declared.revision.is_unverified() {
+        let read = |query| self.read_stored(turn, query, revisions);
+        if collection.hides_rows(&self.kind, &self.key, read).await? {
             return Err(EffectError::RowIdType { name: collection.name.to_string() });
         }
-        collection.verification.pass();
         Ok(())
     }
 
