@@ -56,11 +56,10 @@ pub(crate) struct Core {
     pub(crate) transports: HashMap<&'static str, Arc<dyn Transport>>,
     /// The policy for which hosts this node may dial without encryption.
     pub(crate) plaintext: PlaintextPolicy,
-    pub(crate) directory: Directory,
+    pub(crate) directory: Arc<Directory>,
     pub(crate) gate: Arc<Gate>,
     pub(crate) slots: TypeMap,
-    /// The user's sink, which receives tells in place of the directory.
-    pub(crate) sink: Option<Arc<dyn RemoteMessageSink>>,
+    pub(crate) sink: Option<CustomSink>,
     /// The receiver of gossip: this node's membership, or a sink provided by the user.
     pub(crate) gossip: Arc<dyn GossipSink>,
     pub(crate) observers: Arc<Observers>,
@@ -74,6 +73,12 @@ pub(crate) struct Core {
     pub(crate) log: Throttle,
     pub(crate) peers: PeerTable,
     pub(crate) tasks: Tasks,
+}
+
+/// The user's sink, which receives the tells before the directory, or in its place.
+pub(crate) struct CustomSink {
+    pub(crate) sink: Arc<dyn RemoteMessageSink>,
+    pub(crate) wraps_directory: bool,
 }
 
 /// The source of a node's random numbers.
@@ -102,7 +107,8 @@ pub(crate) struct CoreParts {
     pub(crate) registry: CodecRegistry,
     pub(crate) transports: HashMap<&'static str, Arc<dyn Transport>>,
     pub(crate) plaintext: PlaintextPolicy,
-    pub(crate) sink: Option<Arc<dyn RemoteMessageSink>>,
+    pub(crate) directory: Arc<Directory>,
+    pub(crate) sink: Option<CustomSink>,
     pub(crate) gossip: Arc<dyn GossipSink>,
 }
 
@@ -113,7 +119,7 @@ impl Core {
         let loopback = Peer::new(address.clone(), &parts.settings, None, parts.entropy.next_u64());
         loopback.outbox.set_registry(&parts.registry);
         let observers = Arc::new(Observers::new(address, &parts.settings.observe));
-        let directory = Directory::default();
+        let directory = parts.directory;
         let registry = parts.registry.with_options(read_options(&parts.settings, &observers));
         Arc::new(Self {
             losses: Losses::new(&observers, directory.services()),
@@ -226,6 +232,11 @@ impl Core {
         self.slots.get_or_init(Arc::<LeaseClients>::default).get(backend)
     }
 
+    /// Returns whether a custom sink receives the tells, and no actor can.
+    pub(crate) fn replaces_directory(&self) -> bool {
+        self.sink.as_ref().is_some_and(|sink| !sink.wraps_directory)
+    }
+
     /// Registers a local path for the message types that `acceptors` accept.
     pub(crate) fn register(
         &self,
@@ -237,7 +248,7 @@ impl Core {
         if self.tasks.closing.is_cancelled() || self.directory.has_ended() {
             return Err(RegisterError::Stopped);
         }
-        if self.sink.is_some() {
+        if self.replaces_directory() {
             return Err(RegisterError::Sink);
         }
         if acceptors.is_empty() {

@@ -50,3 +50,4 @@ mod store_fixtures;
 #[cfg(feature = "store")]
 mod sync;
 mod watch;
+mod wrapped_sinks;

@@ -126,6 +126,9 @@ pub enum StartError {
          the downing strategy `KeepMajority`"
     )]
     Exclusive,
+    /// `wrap_sink` was called twice, or together with `sink`.
+    #[error("a node has one custom sink: nest the sinks in a single call of `wrap_sink`")]
+    SeveralSinks,
 }
 
 debug_in_words!(StartError);

@@ -9,6 +9,7 @@ pub(crate) mod database_plan;
 mod error;
 mod guarded_lease;
 mod listen_plan;
+mod sink_plan;
 mod strategy;
 mod variable;
 mod variables;
@@ -33,6 +34,7 @@ use crate::node::actor::Actor;
 use crate::node::builder::client::NoGossip;
 use crate::node::builder::cluster_plan::{ClusterPlan, Prepared, WithoutSeeds};
 use crate::node::builder::listen_plan::{Bound, ListenPlan};
+use crate::node::builder::sink_plan::SinkPlan;
 #[cfg(feature = "testkit")]
 use crate::node::clock::TestClock;
 use crate::node::clock::WallClock;
@@ -41,7 +43,7 @@ use crate::node::core::{Core, CoreParts, Entropy};
 use crate::node::hooks::{self, ServicePlan};
 use crate::node::inbound::loopback;
 use crate::node::mailbox::directory::RegisterError;
-use crate::node::mailbox::sink::{GossipSink, RemoteMessageSink};
+use crate::node::mailbox::sink::GossipSink;
 #[cfg(feature = "simulation")]
 use crate::node::schedule::process::Process;
 use crate::node::startup::PendingStartup;
@@ -134,7 +136,7 @@ pub struct NodeBuilder {
     secret: Option<SharedSecret>,
     #[cfg(feature = "lz4")]
     compress: bool,
-    sink: Option<Arc<dyn RemoteMessageSink>>,
+    sinks: SinkPlan,
     cluster: ClusterPlan,
     entropy: Entropy,
     clock: WallClock,
@@ -173,7 +175,7 @@ impl NodeBuilder {
             secret: None,
             #[cfg(feature = "lz4")]
             compress: false,
-            sink: None,
+            sinks: SinkPlan::default(),
             cluster: ClusterPlan::default(),
             entropy: Entropy::System,
             clock: WallClock::default(),
@@ -356,13 +358,6 @@ impl NodeBuilder {
     /// Replaces all `Settings` of the node.
     pub fn settings(mut self, settings: Settings) -> Self {
         self.settings = settings;
-        self
-    }
-
-    /// Delivers incoming tells to a custom sink instead of the actor directory. No actors can be
-    /// registered on such a node.
-    pub fn sink(mut self, sink: impl RemoteMessageSink) -> Self {
-        self.sink = Some(Arc::new(sink));
         self
     }
 
@@ -624,6 +619,8 @@ impl NodeBuilder {
     /// Creates the node, which listens but does not accept peers yet.
     async fn bind(mut self, services: &[ServicePlan]) -> Result<Node, StartError> {
         let runtime = Handle::try_current().map_err(|_| StartError::NoRuntime)?;
+        let directory = Arc::default();
+        let sink = self.sinks.build(&directory)?;
         let service_codecs = services.iter().map(|service| service.codecs);
         let builtin: Vec<_> = service_codecs.chain(self.builtin_codecs).collect();
         let replies =
@@ -660,7 +657,8 @@ impl NodeBuilder {
             registry,
             transports,
             plaintext,
-            sink: self.sink,
+            directory,
+            sink,
             gossip,
         };
         let tasks = Tasks::new(runtime);

@@ -3,7 +3,7 @@
 //!
 //! Decoding cannot be deferred for the following tells, which are dispatched normally:
 //!
-//! - Tells for a custom sink, because the sink runs on the reading task.
+//! - Tells on a node with a custom sink, because the sink runs on the reading task.
 //! - Tells whose target or type is unknown, or whose sender has another layout.
 //! - Tells for a registration with `WhenFull::Refuse`, which has no backlog.
 //! - Tells from a peer that has exhausted its credit.

@@ -14,6 +14,7 @@ pub(crate) mod loopback;
 pub(crate) mod reassembly;
 mod routes;
 mod tells;
+mod to_sink;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;

@@ -12,7 +12,7 @@ use crate::association::control::Amount;
 use crate::event::Reason;
 use crate::frame::FrameFault;
 use crate::node::core::Core;
-use crate::node::inbound::by_name::{NamedTell, TellByName, deliver_by_name};
+use crate::node::inbound::by_name::{Delivered, NamedTell, TellByName, deliver_by_name};
 use crate::node::inbound::credit::CreditTracker;
 use crate::node::inbound::link_peer::LinkPeer;
 use crate::node::inbound::routes::{PushError, RouteKey, Routes};
@@ -187,15 +187,15 @@ impl Tells {
         let account = AccountId::of(header.target);
         self.charges.charge(account, Amount::one(payload.len() as u64));
         let described = from.describe(&self.core.registry, header.manifest, tell.wire_name);
-        let (registered, rejected) = match described {
-            Err(error) => (None, Some(tell.rejected(Rejected::new(error, envelope)))),
+        let Delivered { registered, outcome } = match described {
+            Err(error) => Delivered::rejected(error, envelope),
             Ok(described) => {
                 let by_name = TellByName { core: &self.core, from, account, tell, described };
                 deliver_by_name(&by_name, &mut self.charges, envelope)
             }
         };
         self.charges.settle(|_| registered.as_ref());
-        self.report(from, rejected);
+        self.report(from, outcome.err().map(|rejected| tell.rejected(rejected)));
         Ok(())
     }
 

@@ -503,8 +503,11 @@ impl Driver {
     /// Sends the list of codecs that this node accepts.
     fn list_codecs(&self, link: LinkId) {
         let (parts, is_complete) = self.core.registry.parts(CODEC_LIST_PART_BYTES);
-        let end =
-            if is_complete && self.core.sink.is_none() { Rest::Nothing } else { Rest::Unlisted };
+        let end = if is_complete && !self.core.replaces_directory() {
+            Rest::Nothing
+        } else {
+            Rest::Unlisted
+        };
         let last = parts.len() - 1;
         for (number, lines) in parts.into_iter().enumerate() {
             let rest = if number == last { end } else { Rest::More };

@@ -4,8 +4,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::address::{Address, UniqueAddress};
-use crate::codec::{CodecFault, DecodeError};
-use crate::event::{Reason, SchemaMismatch};
+use crate::codec::{CodecEntry, CodecFault, DecodeError, RemoteMessage};
+use crate::event::{Reason, SchemaMismatch, brief};
+use crate::node::mailbox::directory::Directory;
 use crate::node::peer::reply_to::ReplyTo;
 use crate::path::ActorPath;
 #[cfg(feature = "otel")]
@@ -13,15 +14,16 @@ use crate::trace::TraceParent;
 
 /// A receiver of all inbound tells of a node, in encoded form.
 ///
-/// The default sink is the [`Directory`](crate::node::Directory), which delivers to mailboxes. Use
-/// [`NodeBuilder::sink`](crate::node::NodeBuilder::sink) to replace the default.
+/// The default sink is the [`Directory`], which delivers to mailboxes. Use
+/// [`NodeBuilder::wrap_sink`](crate::node::NodeBuilder::wrap_sink) to put a sink in front of the
+/// directory, and [`NodeBuilder::sink`](crate::node::NodeBuilder::sink) to replace the directory.
 ///
 /// A sink must not block. The task that reads the peer's link calls the sink for each tell in
 /// sequence, so a slow sink stalls all tells from that peer. If the sink panics, only the tell
 /// being delivered is lost.
 ///
 /// Asks are also delivered to the sink, with a [reply handle](InboundTell::reply). Messages of the
-/// node's built-in services are not. No actors can be registered on a node with a custom sink.
+/// node's built-in services are not.
 ///
 /// # Examples
 ///
@@ -122,6 +124,9 @@ pub struct InboundTell<'a> {
     pub wire_name: &'a str,
     /// The encoded message, borrowed from the link's buffer.
     pub payload: &'a [u8],
+    /// The key of the target entity, if the message is for an entity.
+    #[cfg(feature = "entities")]
+    pub key: Option<Arc<str>>,
     /// The path of the sending actor, if the message names a sender.
     pub sender: Option<Arc<ActorPath>>,
     /// The reply handle, if the message is an ask. Dropping the handle fails the ask with
@@ -134,6 +139,17 @@ pub struct InboundTell<'a> {
     pub peer: &'a UniqueAddress,
     /// The names in the sending node's certificate. Empty if the link uses no certificates.
     pub peer_names: &'a [String],
+    pub(crate) arrival: &'a dyn Arrival,
+}
+
+/// The link by which a tell has arrived. It keeps what a sink must not change: the peer's identity,
+/// its format and its credit.
+pub(crate) trait Arrival: Sync {
+    /// Returns the receiving node's codec entry for a message to `target`.
+    fn codec(&self, target: &str, wire_name: &str) -> Option<&'static CodecEntry>;
+
+    /// Passes the tell to its mailbox in `directory`.
+    fn deliver(&self, directory: &Directory, tell: InboundTell<'_>) -> Result<(), DeliverError>;
 }
 
 /// The error returned when a sink refuses a tell.
@@ -144,6 +160,35 @@ pub struct DeliverError {
     pub reason: Reason,
     /// A human-readable explanation.
     pub detail: Option<String>,
+}
+
+/// Delivers a tell to the mailbox at its target path, with the access rules and the backpressure of
+/// that mailbox. Refuses a tell that another node has received.
+impl RemoteMessageSink for Directory {
+    fn deliver(&self, tell: InboundTell<'_>) -> Result<(), DeliverError> {
+        tell.arrival.deliver(self, tell)
+    }
+}
+
+impl<S: RemoteMessageSink + ?Sized> RemoteMessageSink for Arc<S> {
+    fn deliver(&self, tell: InboundTell<'_>) -> Result<(), DeliverError> {
+        (**self).deliver(tell)
+    }
+}
+
+impl InboundTell<'_> {
+    /// Decodes the payload with the codecs of the receiving node.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`DecodeError`] if the wire name is unknown or belongs to another type than `M`, or
+    /// if the payload is malformed.
+    pub fn decode<M: RemoteMessage>(&self) -> Result<M, DecodeError> {
+        let Self { target, wire_name, payload, .. } = *self;
+        let codec = self.arrival.codec(target, wire_name).or_else(|| M::ENTRY(wire_name));
+        let unknown = || DecodeError::Unknown { wire_name: brief(wire_name, MAX_NAME_BYTES) };
+        Ok(codec.ok_or_else(unknown)?.decode(payload)?)
+    }
 }
 
 impl DeliverError {
@@ -188,3 +233,12 @@ impl fmt::Debug for dyn GossipSink {
         f.write_str("GossipSink")
     }
 }
+
+impl fmt::Debug for dyn Arrival + '_ {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Arrival")
+    }
+}
+
+/// The length at which an error shortens a wire name.
+const MAX_NAME_BYTES: usize = 128;

@@ -285,6 +285,11 @@ impl ReplyTo {
         }
     }
 
+    /// Makes this handle report its own failure again, as before `await_late_reason`.
+    pub(crate) fn forget_late_reason(&mut self) {
+        self.0.late_reason = None;
+    }
+
     /// Sends the reply without waiting.
     ///
     /// A reply is queued even if the outbox is too full for tells. The node applies backpressure by

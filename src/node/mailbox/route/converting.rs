@@ -122,7 +122,8 @@ impl PendingMessage for Charged {
     }
 }
 
-fn charge(leftover: Leftover, bytes: u64) -> Leftover {
+/// Makes a backlogged message hold `bytes` of its sender's credit.
+pub(crate) fn charge(leftover: Leftover, bytes: u64) -> Leftover {
     match leftover {
         Leftover::Backlogged(message) => Leftover::Backlogged(Box::new(Charged { message, bytes })),
         rejected @ Leftover::Rejected(_) => rejected,

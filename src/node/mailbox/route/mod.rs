@@ -16,7 +16,7 @@ use std::sync::{Arc, Weak};
 
 use tokio::task;
 
-pub(crate) use self::converting::{ConvertingRoute, Original};
+pub(crate) use self::converting::{ConvertingRoute, Original, charge};
 use self::encoded::EncodedRoute;
 pub(crate) use self::encoded::MAX_ENCODED;
 use crate::codec::{CodecEntry, Decode, RemoteMessage};
