@@ -357,6 +357,13 @@ pub enum NodeEvent {
         /// The differences between the registries.
         difference: RegistryDifference,
     },
+    /// A local actor has failed, and starts again with a new state.
+    ActorRestarted {
+        /// The actor's path.
+        path: ActorPath,
+        /// The number of failures since the actor last handled a message.
+        failures: u32,
+    },
 }
 
 /// Formats the event on a single line, escaping control characters in the peer's text.
@@ -392,6 +399,7 @@ impl NodeEvent {
                 write!(f, "the node at {asked} advertises the address {answered}")
             }
             Self::ActorPanicked { path } => write!(f, "{path} panicked and was stopped"),
+            Self::ActorRestarted { path, .. } => write!(f, "{path} failed and was restarted"),
             Self::MembershipEnded { why: reason } => {
                 write!(f, "cluster membership ended: {reason}")
             }

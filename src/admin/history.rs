@@ -131,6 +131,9 @@ impl History {
             NodeEvent::GaveUp { peer, .. } if !peer.is_nowhere() => {
                 self.repeat_throttle.admit_once(("gave up", peer)).is_none()
             }
+            NodeEvent::ActorRestarted { path, .. } => {
+                self.repeat_throttle.admit_once(path).is_none()
+            }
             NodeEvent::QuarantinedBy { peer } => self.repeat_throttle.admit_once(peer).is_none(),
             _ => false,
         };

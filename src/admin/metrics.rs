@@ -106,6 +106,8 @@ const METRICS: &[Definition] = &[
         |source| Counter(source.stats.roster_refused)),
     define("tellwire_evictions_total", "Members evicted from the roster as failed",
         |source| Counter(source.stats.evictions)),
+    define("tellwire_actor_restarts_total", "Restarts of actors after a failure",
+        |source| Counter(source.stats.actor_restarts)),
     define("tellwire_suspended_milliseconds_total",
         "Time for which singletons and entities were suspended without a lease",
         |source| Counter(source.stats.suspended.as_millis().try_into().unwrap_or(u64::MAX))),

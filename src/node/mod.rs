@@ -24,6 +24,7 @@ pub(crate) mod observers;
 pub(crate) mod outbox;
 pub(crate) mod peer;
 mod remote_ref;
+mod restarting;
 pub(crate) mod schedule;
 mod shutdown;
 #[cfg(feature = "signal")]
@@ -45,9 +46,11 @@ use tokio::sync::oneshot;
 
 #[cfg(feature = "entities")]
 pub use self::actor::EntityId;
+#[doc(hidden)]
+pub use self::actor::{Accepts, Responder};
 pub use self::actor::{
-    Actor, ActorBuilder, ActorFn, Context, EffectError, Fallible, LocalActor, Outcome, ReplyError,
-    TryActor,
+    Actor, ActorBuilder, ActorFn, Call, Context, EffectError, Fallible, LocalActor, Outcome,
+    Protocol, ReplyError, Restarting, Served, ServedBy, TryActor,
 };
 pub use self::ask::unanswered::UnansweredAsks;
 pub use self::builder::{NodeBuilder, SettingError, StartError, VariableError};

@@ -41,6 +41,8 @@ pub struct Stats {
     pub roster_refused: u64,
     /// The number of members that this node has seen evicted from the roster as failed.
     pub evictions: u64,
+    /// The number of times that an actor has [restarted](crate::Node::restarting) after a failure.
+    pub actor_restarts: u64,
     /// The total time for which singletons and entities were suspended, because this node's lease
     /// had expired.
     pub suspended: Duration,
@@ -140,6 +142,7 @@ impl Stats {
             gossip_dropped: cluster.dropped_pdus(),
             roster_refused: counters.roster_refused.load(Ordering::Relaxed),
             evictions: counters.evictions.load(Ordering::Relaxed),
+            actor_restarts: counters.actor_restarts.load(Ordering::Relaxed),
             suspended: Duration::from_micros(counters.suspended_micros.load(Ordering::Relaxed)),
             dead_letters,
             refused_by_peers: core.observers.refused_by_peers(),

@@ -10,7 +10,8 @@ use crate::path::ActorPath;
 
 /// Declares that an actor type accepts messages of type `M`.
 ///
-/// Implement this trait for the actor's own type, or for any marker type that represents the actor.
+/// [`protocol!`](crate::protocol) implements this trait, and also checks the handlers. For any
+/// other actor, implement the trait for the actor's own type or for a marker type.
 ///
 /// ```standalone_crate
 /// use std::time::Duration;
@@ -43,7 +44,8 @@ use crate::path::ActorPath;
 /// ```
 #[diagnostic::on_unimplemented(
     message = "`{Self}` does not accept messages of type `{M}`",
-    note = "add `impl Handles<{M}> for {Self}` if the actor handles this message"
+    note = "if the actor handles this message, add a row to its `protocol!`, or `impl Handles<{M}> \
+            for {Self}`"
 )]
 pub trait Handles<M: RemoteMessage> {
     /// The reply to an ask. Use `()` for a message that is only sent as a tell.

@@ -36,6 +36,8 @@ mod poison;
 #[expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 mod postgres;
 mod posts;
+#[expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+mod protocols;
 mod recorder;
 mod reminders;
 #[expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]

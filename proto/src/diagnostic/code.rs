@@ -147,6 +147,7 @@ codes! {
     MessageInternalTooLarge "message.internal_too_large" "internal message exceeds the limit of a peer",
     StoreUpkeepFailed "store.upkeep_failed" "background maintenance of the store failed",
     MessageGuessed "message.guessed" "value of another build is read by a guess",
+    ActorRestarting "actor.restarting" "actor restarts repeatedly",
 }
 
 impl Code {

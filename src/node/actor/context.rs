@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use super::Actor;
+use super::restart::RestartOn;
 use super::span::HandlingSpan;
 use super::timers::Timers;
 use crate::codec::RemoteMessage;
@@ -79,6 +80,9 @@ pub struct Context {
     pub(super) is_stopping: bool,
     /// Whether the current message was not handled, although the handler returned.
     pub(super) is_unhandled: bool,
+    pub(super) restart_on: RestartOn,
+    /// Whether a hook or a handler has returned an error that requires a restart.
+    pub(super) has_failed: bool,
     /// The tracing span of the current message.
     span: HandlingSpan,
     /// The trace context with which the current message was sent.
@@ -132,6 +136,8 @@ impl Context {
             is_bare: true,
             is_stopping: false,
             is_unhandled: false,
+            restart_on: RestartOn::Nothing,
+            has_failed: false,
             span: HandlingSpan::none(),
             #[cfg(feature = "otel")]
             trace: crate::trace::Trace::default(),
@@ -379,6 +385,22 @@ impl Context {
         self.is_stopping = true;
     }
 
+    /// Stops or restarts an actor whose start hook has returned an error.
+    pub(super) fn fail_start(&mut self) {
+        match self.restart_on {
+            RestartOn::Nothing => self.stop(),
+            RestartOn::Panic | RestartOn::Error => self.has_failed = true,
+        }
+    }
+
+    /// Discards the message and the timers of an actor that restarts.
+    pub(super) fn reset(&mut self) {
+        self.load_envelope(Envelope::default());
+        self.span = HandlingSpan::none();
+        self.timers = Timers::default();
+        self.has_failed = false;
+    }
+
     /// Stops the actor, and marks the current message as unhandled.
     #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor", feature = "tower"))]
     pub(crate) fn stop_unhandled(&mut self) {
@@ -494,9 +516,26 @@ impl Context {
         }
     }
 
+    /// Fails an ask with the text of a handler's error, and logs the error of any other message.
+    #[cold]
+    pub(super) fn report_error(&mut self, error: String) {
+        // An entity sends the text when it has rolled its turn back.
+        #[cfg(feature = "entities")]
+        if self.entity.is_some() {
+            return self.log_error(error);
+        }
+        if !self.is_ask() {
+            return self.log_error(error);
+        }
+        self.has_failed |= self.restart_on == RestartOn::Error;
+        tracing::debug!(path = %self.path, error, "actor rejected an ask");
+        self.fail(error);
+    }
+
     #[cold]
     fn log_error(&mut self, error: String) {
         self.mark_failed();
+        self.has_failed |= self.restart_on == RestartOn::Error;
         if let Some(reply) = self.reply.take_if(|reply| reply.callback().is_some()) {
             reply.fail_with(&error);
         }

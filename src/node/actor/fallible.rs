@@ -47,7 +47,8 @@ pub trait TryActor<M>: Send + 'static {
         cx: &mut Context,
     ) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
-    /// Runs before the first message, like [`Actor::on_start`]. After an error, the actor stops.
+    /// Runs before the first message, like [`Actor::on_start`]. After an error, the actor stops,
+    /// unless it [restarts](crate::Node::restarting).
     fn on_start(
         &mut self,
         cx: &mut Context,
@@ -76,7 +77,7 @@ impl<M: Send + 'static, A: TryActor<M>> Actor<M> for Fallible<A> {
     async fn on_start(&mut self, cx: &mut Context) {
         let failure = self.0.on_start(cx).await.failure();
         if failure.is_some() {
-            cx.stop();
+            cx.fail_start();
         }
         cx.log_failure(failure);
     }

@@ -9,6 +9,8 @@ pub(crate) mod effect_error;
 #[cfg(feature = "entities")]
 pub(crate) mod entity;
 mod fallible;
+mod protocol;
+mod restart;
 mod span;
 #[cfg(feature = "entities")]
 pub(crate) mod staged;
@@ -28,6 +30,9 @@ pub use self::effect_error::EffectError;
 #[cfg(feature = "entities")]
 pub use self::entity::EntityId;
 pub use self::fallible::{Fallible, TryActor};
+pub use self::protocol::{Accepts, Call, Protocol, Responder, Served, ServedBy};
+pub use self::restart::Restarting;
+use self::restart::Restarts;
 use self::task::{Task, Tick};
 use self::timers::TimerDecoder;
 use crate::codec::RemoteMessage;
@@ -57,9 +62,9 @@ use crate::path::ActorPath;
 /// # Failures
 ///
 /// If a closure returns an error, the node logs the error and the actor continues. If a handler
-/// panics, the actor stops and is not restarted: the current ask fails with
-/// [`Reason::Panicked`](crate::event::Reason::Panicked), the queued messages become dead letters,
-/// and the path is released.
+/// panics, the current ask fails with [`Reason::Panicked`](crate::event::Reason::Panicked). Unless
+/// the actor [restarts](crate::Node::restarting), it then stops: the queued messages become dead
+/// letters, and the path is released.
 ///
 /// When a shutdown runs out of time, or the last [`Node`](crate::Node) handle is dropped, a running
 /// handler is cancelled at its next `.await`.
@@ -178,6 +183,7 @@ pub struct ActorBuilder<T, A> {
     decoders: Vec<TimerDecoder<T>>,
     when_full: WhenFull,
     allowed_peers: Option<Peers>,
+    restarts: Option<Box<Restarts<A>>>,
 }
 
 impl LocalActor {
@@ -264,6 +270,7 @@ impl<T: Send + 'static, A: Actor<T>> ActorBuilder<T, A> {
             decoders: Vec::new(),
             when_full,
             allowed_peers,
+            restarts: None,
         }
     }
 
@@ -316,6 +323,7 @@ impl<T: Send + 'static, A: Actor<T>> ActorBuilder<T, A> {
             decoders,
             when_full,
             allowed_peers,
+            restarts,
         } = self;
         drop(mailbox);
         let path = path?;
@@ -330,6 +338,7 @@ impl<T: Send + 'static, A: Actor<T>> ActorBuilder<T, A> {
         let stopped = CancellationToken::new();
         let mut context = Context::new(Arc::clone(&core), path.clone(), registration.number);
         context.accepted = decoders.iter().map(|decoder| decoder.message_type).collect();
+        context.restart_on = restarts.as_ref().map(|restarts| restarts.on).unwrap_or_default();
         let task = Task {
             context,
             decoders,
@@ -338,6 +347,8 @@ impl<T: Send + 'static, A: Actor<T>> ActorBuilder<T, A> {
             inbox,
             paused: Paused::new(),
             is_handling: false,
+            has_handled: false,
+            restarts,
             registration,
             stop: Arc::clone(&stop),
             _stopped: stopped.clone().drop_guard(),

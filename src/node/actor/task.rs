@@ -1,17 +1,20 @@
 //! The message loop of a built-in actor.
 
+use std::mem;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tokio_util::sync::DropGuard;
 
+use super::restart::Restarts;
 use super::timers::{TimerDecoder, Timers};
 use super::{Actor, Context, StopSignal};
 use crate::event::{DeadLetter, NodeEvent, Reason};
 use crate::node::clock::sleep_until;
 use crate::node::mailbox::bounded::Inbox;
-use crate::node::mailbox::directory::{RegistrationGuard, RegistrationState};
+use crate::node::mailbox::directory::{MessageOrigin, RegistrationGuard, RegistrationState};
 use crate::node::mailbox::paused::Paused;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::mailbox::{Delivery, Envelope};
@@ -29,6 +32,9 @@ pub(super) struct Task<T, A> {
     pub(super) tick: Tick,
     /// Whether a handler is currently running.
     pub(super) is_handling: bool,
+    /// Whether a handler has succeeded since the last failure.
+    pub(super) has_handled: bool,
+    pub(super) restarts: Option<Box<Restarts<A>>>,
     pub(super) registration: Arc<RegistrationState>,
     pub(super) stop: Arc<StopSignal>,
     /// Signals `LocalActor::stopped`, regardless of how the task ends.
@@ -61,20 +67,68 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         self.shut_down();
     }
 
-    /// Runs the start hook, the messages and the stop hook.
+    /// Runs the start hook, the messages and the stop hook, and starts over after each restart.
     async fn live(&mut self) {
-        if panics(pin!(async { self.actor.on_start(&mut self.context).await })).await {
-            return self.report_panic();
+        loop {
+            let starting = async { self.actor.on_start(&mut self.context).await };
+            let mut has_panicked = panics(pin!(starting)).await;
+            let has_started = !has_panicked && !self.context.has_failed;
+            if has_started {
+                has_panicked = self.serve().await;
+            }
+            if has_panicked {
+                self.report_panic();
+            } else if !self.context.has_failed {
+                break;
+            }
+            if !Box::pin(self.restart(has_started)).await {
+                let path = &self.context.path;
+                if has_panicked {
+                    tracing::error!(%path, "actor panicked and is stopped");
+                } else {
+                    tracing::error!(%path, "actor failed and is stopped");
+                }
+                return self.stop.has_panicked.store(true, Ordering::Release);
+            }
         }
-        let has_panicked = self.serve().await;
-        if has_panicked {
-            self.report_panic();
-        } else if !self.context.is_unhandled {
+        if !self.context.is_unhandled {
             self.context.run_stop_hook(&mut self.actor).await;
         }
     }
 
-    /// Handles messages until the actor stops or panics, or its mailbox is closed. Returns whether
+    /// Discards a failed actor, and waits for its next start. Returns `false` if the actor stops.
+    async fn restart(&mut self, has_started: bool) -> bool {
+        // An unregistered actor goes on only while it works through its queue. A singleton gets a
+        // new run instead of a restart, because a new state must not reuse a run number.
+        let is_wanted = has_started || self.registration.is_open_to(MessageOrigin::ThisNode);
+        let may_restart = is_wanted && !self.is_stopping() && self.stop.pass.get().is_none();
+        let Some(restarts) = self.restarts.as_mut().filter(|_| may_restart) else { return false };
+        let Some(delay) = restarts.next_delay(mem::take(&mut self.has_handled)) else {
+            return false;
+        };
+        // The panic hook has reported a destructor that panics, and the state is gone either way.
+        drop(catch_unwind(AssertUnwindSafe(|| (restarts.discard)(&mut self.actor))));
+        self.context.reset();
+        self.tick = Tick::NotDue;
+        // A start hook that fails must not be blamed on the sender of the previous message.
+        self.inbox.take_source_of_last();
+        if delay.is_zero() {
+            tokio::task::yield_now().await;
+        } else {
+            tokio::select! { biased;
+                () = self.stop.requested.notified() => return false,
+                () = self.context.core.directory.closed_to_peers() => return false,
+                () = tokio::time::sleep(delay) => {}
+            }
+        }
+        let may_start = !self.stop.is_requested.load(Ordering::Acquire);
+        if may_start {
+            restarts.report(&self.context);
+        }
+        may_start
+    }
+
+    /// Handles messages until the actor stops or fails, or its mailbox is closed. Returns whether
     /// the actor has panicked.
     async fn serve(&mut self) -> bool {
         let mut budget = CoopBudget::default();
@@ -113,6 +167,10 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
                     return true;
                 }
                 self.context.finish_message();
+                if self.context.has_failed {
+                    break;
+                }
+                self.has_handled = true;
             }
             if budget.consume() {
                 tokio::task::yield_now().await;
@@ -261,9 +319,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         if let Some(reply_to) = self.context.reply.take() {
             reply_to.fail(Reason::Panicked);
         }
-        tracing::error!(path = %self.context.path, "actor panicked and is stopped");
         self.reject_current(Reason::Panicked, "the actor panicked while handling this message");
-        self.stop.has_panicked.store(true, Ordering::Release);
     }
 
     /// Unregisters the actor. An interrupted message and all queued messages become dead letters,

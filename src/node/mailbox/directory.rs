@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 
 use dashmap::mapref::entry::Entry as Slot;
 use tokio::task;
+use tokio_util::sync::CancellationToken;
 
 use crate::codec::CodecEntry;
 use crate::deterministic::{DashMap, dash_map};
@@ -22,11 +23,17 @@ use crate::node::peer::Peer;
 use crate::path::{ActorPath, PathError};
 
 /// The registry of a node's local actors, indexed by path.
+///
+/// The directory is the node's default [`RemoteMessageSink`](crate::node::RemoteMessageSink).
+/// Unless [another sink](crate::node::NodeBuilder::wrap_sink) wraps it, a link remembers the
+/// mailboxes that the directory has found, and delivers to them in batches.
 #[derive(Debug)]
 pub struct Directory {
     entries: DashMap<Box<str>, DirectoryEntry>,
     /// Whether messages from peers are refused because the node is shutting down.
     is_closed_to_peers: AtomicBool,
+    /// Wakes the tasks that wait for `is_closed_to_peers`.
+    closing: CancellationToken,
     /// Whether the directory has stopped accepting registrations.
     has_ended: AtomicBool,
     /// The sequence number of the most recent registration.
@@ -135,6 +142,7 @@ impl Default for Directory {
         Self {
             entries: dash_map(),
             is_closed_to_peers: AtomicBool::new(false),
+            closing: CancellationToken::new(),
             has_ended: AtomicBool::new(false),
             last_number: AtomicU64::new(0),
             default_rules: dash_map(),
@@ -262,6 +270,11 @@ impl Directory {
         self.is_closed_to_peers.load(Ordering::Acquire)
     }
 
+    /// Waits until the directory [is closing](Self::is_closing).
+    pub(crate) async fn closed_to_peers(&self) {
+        self.closing.cancelled().await;
+    }
+
     /// Removes and returns the registration at a local path. The caller must drain the
     /// registration's backlog.
     pub(crate) fn remove(&self, local: &str) -> Option<Arc<RegistrationState>> {
@@ -308,6 +321,7 @@ impl Directory {
     /// open](Self::keep_open).
     pub(crate) fn close_to_peers(&self) {
         self.is_closed_to_peers.store(true, Ordering::Release);
+        self.closing.cancel();
         for entry in &self.entries {
             if !entry.registered.stays_open() {
                 entry.registered.restrict_to(MessageOrigin::ThisNode);

@@ -64,6 +64,7 @@ pub(crate) struct Counters {
     pub(crate) gossip_in: AtomicU64,
     pub(crate) roster_refused: AtomicU64,
     pub(crate) evictions: AtomicU64,
+    pub(crate) actor_restarts: AtomicU64,
     /// The time without a lease, in microseconds.
     pub(crate) suspended_micros: AtomicU64,
     pub(crate) round_trips: RoundTripCounter,

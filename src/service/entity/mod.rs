@@ -37,6 +37,7 @@ pub use self::api::entities::Entities;
 pub use self::api::observe::StateStream;
 pub use self::api::reads::{Found, Page};
 pub use self::api::requests::EncodedRequest;
+pub use self::api::served::ProtocolRef;
 pub use self::api::tasks::{Task, TaskId, TaskIds};
 pub use self::api::typed::{PersistentEntity, TypedEntityRef};
 pub use self::api::verify::{

@@ -8,5 +8,6 @@ fn invalid_programs_fail_to_compile_with_expected_errors() {
     let cases = trybuild::TestCases::new();
     cases.compile_fail("tests/ui/derive_*.rs");
     cases.compile_fail("tests/ui/messages_*.rs");
+    cases.compile_fail("tests/ui/protocol_*.rs");
     cases.compile_fail("tests/ui/spawn_*.rs");
 }

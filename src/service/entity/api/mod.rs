@@ -14,6 +14,7 @@ pub(super) mod observe;
 pub(super) mod pending;
 pub(super) mod reads;
 pub(super) mod requests;
+pub(super) mod served;
 pub(super) mod start;
 pub(super) mod streams;
 pub(super) mod tasks;

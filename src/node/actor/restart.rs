@@ -1,0 +1,153 @@
+//! Restarts: an actor whose state is replaced after a failure, while its mailbox and its
+//! registration remain.
+
+use std::future::Future;
+use std::time::{Duration, Instant};
+
+use super::{Actor, ActorBuilder, Context};
+use crate::backoff::Backoff;
+use crate::diagnostic::{Code, Diagnostic, Subject, SubjectKind};
+use crate::event::NodeEvent;
+use crate::node::clock::now;
+use crate::node::observers::Counters;
+
+/// An actor that a factory creates again after each failure.
+///
+/// [`Node::restarting`](crate::Node::restarting) and [`Node::serve`](crate::Node::serve) create
+/// such actors.
+pub struct Restarting<A> {
+    factory: Box<dyn FnMut() -> A + Send>,
+    /// `None` before the start hook, and after a failure.
+    actor: Option<A>,
+}
+
+/// The failures after which an actor restarts.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum RestartOn {
+    #[default]
+    Nothing,
+    /// A panic, or an error of the start hook.
+    Panic,
+    /// Also an error of a handler.
+    Error,
+}
+
+/// The restart policy of an actor, and its recent failures.
+pub(super) struct Restarts<A> {
+    pub(super) on: RestartOn,
+    /// Drops the state of a failed actor.
+    pub(super) discard: fn(&mut A),
+    backoff: Backoff,
+    limit: Option<u32>,
+    /// The failures since the last handled message.
+    failures: u32,
+    last_restart: Option<Instant>,
+}
+
+impl<A> Restarting<A> {
+    pub(crate) fn new(factory: impl FnMut() -> A + Send + 'static) -> Self {
+        Self { factory: Box::new(factory), actor: None }
+    }
+}
+
+impl<T, A: Actor<T>> Actor<T> for Restarting<A> {
+    fn receive(&mut self, message: T, cx: &mut Context) -> impl Future<Output = ()> + Send {
+        let Some(actor) = &mut self.actor else { unreachable!("the start hook creates the actor") };
+        actor.receive(message, cx)
+    }
+
+    fn on_start(&mut self, cx: &mut Context) -> impl Future<Output = ()> + Send {
+        self.actor.insert((self.factory)()).on_start(cx)
+    }
+
+    async fn on_stop(&mut self, cx: &mut Context) {
+        if let Some(actor) = &mut self.actor {
+            actor.on_stop(cx).await;
+        }
+    }
+}
+
+impl<T, A> ActorBuilder<T, Restarting<A>> {
+    /// Sets the delays between consecutive restarts, which double from `first` up to `max`. The
+    /// defaults are 10 ms and 1 s, and each delay is at least 1 ms.
+    ///
+    /// The first restart after a handled message is always immediate.
+    pub fn restart_delay(mut self, first: Duration, max: Duration) -> Self {
+        self.restarts().backoff = Backoff::new(first.max(MIN_DELAY), max.max(MIN_DELAY));
+        self
+    }
+
+    /// Stops the actor if it fails again after `count` consecutive restarts. Its watchers then get
+    /// `Cause::Panicked`. A message that is handled without a failure resets the count.
+    ///
+    /// There is no limit by default, because a few bad messages from one peer would end the actor.
+    pub fn max_restarts(mut self, count: u32) -> Self {
+        self.restarts().limit = Some(count);
+        self
+    }
+
+    /// Also restarts the actor when a handler returns an error. By default, the actor continues
+    /// with its state.
+    pub fn restart_on_error(mut self) -> Self {
+        self.restarts().on = RestartOn::Error;
+        self
+    }
+
+    /// Enables restarts, and returns their policy.
+    pub(super) fn restarts(&mut self) -> &mut Restarts<Restarting<A>> {
+        self.restarts.get_or_insert_with(|| {
+            Box::new(Restarts {
+                on: RestartOn::Panic,
+                discard: |failed| drop(failed.actor.take()),
+                backoff: Backoff::new(FIRST_DELAY, MAX_DELAY),
+                limit: None,
+                failures: 0,
+                last_restart: None,
+            })
+        })
+    }
+
+    pub(crate) fn with_restarts(mut self) -> Self {
+        self.restarts();
+        self
+    }
+}
+
+impl<A> Restarts<A> {
+    /// Counts a failure, and returns the delay before the restart, or `None` at the limit.
+    pub(super) fn next_delay(&mut self, has_handled: bool) -> Option<Duration> {
+        let earlier = if has_handled { 0 } else { self.failures };
+        self.failures = earlier.saturating_add(1);
+        if self.limit.is_some_and(|limit| earlier >= limit) {
+            return None;
+        }
+        Some(earlier.checked_sub(1).map_or(Duration::ZERO, |step| self.backoff.delay_after(step)))
+    }
+
+    /// Reports a restart as an event and a metric, and a repeated restart as a diagnostic.
+    pub(super) fn report(&mut self, cx: &Context) {
+        let Context { core, path, .. } = cx;
+        let failures = self.failures;
+        Counters::add(&core.observers.counters.actor_restarts, 1);
+        core.observers.publish_event(NodeEvent::ActorRestarted { path: path.clone(), failures });
+        if let Some(held_back) = core.log.admit() {
+            tracing::warn!(%path, failures, held_back, "actor failed and is restarted");
+        }
+        let last = self.last_restart.replace(now());
+        if failures > 1 || last.is_some_and(|last| now() < last + REPEAT_WINDOW) {
+            let subject = Subject::new(SubjectKind::Actor, path.local());
+            let message = "the actor has failed repeatedly, and loses its state at each restart";
+            let diagnostic = Diagnostic::new(Code::ActorRestarting, subject, message);
+            core.diagnostics().report(diagnostic.on_node(core.address()));
+        }
+    }
+}
+
+debug_by!(Restarting<A>, |restarting| is_running: restarting.actor.is_some());
+
+const FIRST_DELAY: Duration = Duration::from_millis(10);
+const MAX_DELAY: Duration = Duration::from_secs(1);
+/// The shortest delay, which keeps a failing start hook from occupying a thread.
+const MIN_DELAY: Duration = Duration::from_millis(1);
+/// The time within which a second restart raises a diagnostic.
+const REPEAT_WINDOW: Duration = Duration::from_secs(60);

@@ -1,0 +1,22 @@
+use tellwire::prelude::*;
+
+tellwire::protocol! {
+    Stock, trait StockActor {
+        add: u32 => u32,
+        describe: () => String,
+    }
+}
+
+struct Shelf;
+
+impl StockActor for Shelf {
+    async fn add(&mut self, count: u32, _: &mut Context) -> Result<u64, BoxError> {
+        Ok(count.into())
+    }
+
+    async fn describe(&mut self, (): (), _: &mut Context) -> Result<String, BoxError> {
+        Ok(String::new())
+    }
+}
+
+fn main() {}
