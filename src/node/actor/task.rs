@@ -18,6 +18,7 @@ use crate::node::mailbox::directory::{MessageOrigin, RegistrationGuard, Registra
 use crate::node::mailbox::paused::Paused;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::mailbox::{Delivery, Envelope};
+use crate::node::schedule::cancellation::cancelled;
 use crate::node::schedule::coop_budget::{CoopBudget, track_pending};
 use crate::node::schedule::panics::panics;
 
@@ -59,7 +60,14 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         let gate = Arc::clone(&self.context.core.gate);
         let outcome = {
             let living = pin!(self.live());
-            stop.interrupted.run_until_cancelled(gate.guard(|| stop.pass.get(), living)).await
+            let interrupted = cancelled(&stop.interrupted);
+            // An actor that is interrupted before its first poll never starts.
+            tokio::select! { biased;
+                () = gate.guard(|| stop.pass.get(), living), if !stop.interrupted.is_cancelled() => {
+                    Some(())
+                }
+                () = interrupted => None,
+            }
         };
         if outcome.is_none() {
             tracing::trace!(path = %self.context.path, "actor interrupted by the node");

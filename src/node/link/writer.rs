@@ -15,6 +15,7 @@ use super::expiry::LinkExpiry;
 use super::{LINGER, LinkContext, bulk_stream, report};
 use crate::node::outbox::{Batch, FLUSH_THRESHOLD_BYTES};
 use crate::node::peer::input::{Input, LinkWriter};
+use crate::node::schedule::cancellation::cancelled;
 use crate::node::schedule::coop_budget::track_pending;
 use crate::node::schedule::cork::YieldBackoff;
 
@@ -52,9 +53,8 @@ pub(super) async fn write(
     has_written: oneshot::Sender<()>,
 ) {
     let mut writer = Writer::new(&context, streams);
-    // Reuse one future for all waits, which is cheaper than creating a future per wait. After
-    // completing, the future is ready on every poll.
-    let closed = pin!(context.closing.cancelled());
+    // Reuse one future for all waits, which is cheaper than creating a future per wait.
+    let closed = pin!(cancelled(&context.closing));
     match writer.run(closed).await {
         End::Closed => writer.finish(has_written).await,
         End::Interrupted => {}

@@ -2,7 +2,6 @@
 //! reasons.
 
 use std::future::{Future, poll_fn};
-use std::pin::pin;
 use std::task::{Poll, Waker};
 
 use tokio_util::sync::CancellationToken;
@@ -10,11 +9,12 @@ use tokio_util::sync::CancellationToken;
 /// Waits until `token` is cancelled.
 ///
 /// [`CancellationToken::cancelled`] registers the waker again on every poll. This function
-/// registers the waker only when the waker has changed, which makes the other polls cheaper.
-pub(crate) async fn cancelled(token: &CancellationToken) {
-    let mut cancelled = pin!(token.cancelled());
+/// registers the waker only when the waker has changed, which makes the other polls cheaper. After
+/// completing, the future is ready on every poll.
+pub(crate) fn cancelled(token: &CancellationToken) -> impl Future<Output = ()> + '_ {
+    let mut cancelled = Box::pin(token.cancelled());
     let mut registered: Option<Waker> = None;
-    poll_fn(|cx| {
+    poll_fn(move |cx| {
         let is_registered = registered.as_ref().is_some_and(|waker| waker.will_wake(cx.waker()));
         if is_registered && !token.is_cancelled() {
             return Poll::Pending;
@@ -22,7 +22,6 @@ pub(crate) async fn cancelled(token: &CancellationToken) {
         registered = Some(cx.waker().clone());
         cancelled.as_mut().poll(cx)
     })
-    .await;
 }
 
 #[cfg(test)]

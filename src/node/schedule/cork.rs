@@ -17,16 +17,17 @@
 //! ```
 
 use std::future::{Future, poll_fn};
-use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::Poll;
+use std::task::{Poll, Waker};
 
-use tokio::sync::Notify;
+use parking_lot::Mutex;
 
 /// The wake-up signal of a link's writer.
 #[derive(Debug, Default)]
 pub(crate) struct Cork {
-    notify: Notify,
+    is_woken: AtomicBool,
+    /// The writer's task. A `Notify` would register the task again at each poll of its reader.
+    waker: Mutex<Option<Waker>>,
     /// Several asks were answered, so more asks are likely to follow.
     expects_asks: AtomicBool,
     /// The reader, which runs in the same task as the writer, has queued data to write.
@@ -36,7 +37,11 @@ pub(crate) struct Cork {
 impl Cork {
     /// Wakes the writer.
     pub(crate) fn wake(&self) {
-        self.notify.notify_one();
+        self.is_woken.store(true, Ordering::Release);
+        let waker = self.waker.lock().take();
+        if let Some(waker) = waker {
+            waker.wake();
+        }
     }
 
     /// Records that the callers of several asks are about to run.
@@ -52,16 +57,22 @@ impl Cork {
         self.reader_queued_data.store(true, Ordering::Relaxed);
     }
 
-    /// Waits for a call to `wake` or `follow_reader`.
-    pub(crate) async fn woken(&self) {
-        let mut notified = pin!(self.notify.notified());
+    /// Waits for a call to `wake` or `follow_reader`. Only the writer may call this method.
+    pub(crate) fn woken(&self) -> impl Future<Output = ()> + '_ {
         poll_fn(|cx| {
             if self.reader_queued_data.swap(false, Ordering::Relaxed) {
                 return Poll::Ready(());
             }
-            notified.as_mut().poll(cx)
+            // `wake` sets the flag before it takes the lock, so one side sees the other.
+            let mut waker = self.waker.lock();
+            if self.is_woken.swap(false, Ordering::AcqRel) {
+                return Poll::Ready(());
+            }
+            if !waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
+                *waker = Some(cx.waker().clone());
+            }
+            Poll::Pending
         })
-        .await;
     }
 }
 
