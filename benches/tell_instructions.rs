@@ -14,9 +14,7 @@
 //! - [`ask_round`] runs the requests and replies of 64 concurrent askers.
 //! - [`ask_alone_round`] runs the requests and replies of a single asker.
 //!
-//! `--round NAME` skips the ask rounds that are not being counted. With `--echo protocol`, the
-//! asks go to an actor that serves a `protocol!`, and with `--echo enum` to its hand-written
-//! equivalent.
+//! `--round NAME` skips the ask rounds that are not being counted.
 //!
 //! The tokio clock is paused, because actors yield and writers flush based on elapsed time. With a
 //! running clock, a slower machine would execute more instructions: at least 10% more under
@@ -31,9 +29,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tellwire::codec::CodecRegistry;
-use tellwire::node::{AskError, Context, Fallible, TryActor};
+use tellwire::node::{AskError, Context};
 use tellwire::transport::InProcessNetwork;
-use tellwire::{BoxError, Node, RemoteRef};
+use tellwire::{Node, RemoteRef};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 
@@ -49,53 +47,6 @@ struct Note {
 tellwire::remote_messages! {
     table NOTES, codec = tellwire::codec::Bincode;
     "bench.v1.Note" => Note,
-}
-
-tellwire::protocol! {
-    Echo, trait EchoActor {
-        note: Note => Note,
-        number: u64 => u64,
-    }
-}
-
-enum Command {
-    Note(Note),
-    Number(u64),
-}
-
-struct Mirror;
-
-impl EchoActor for Mirror {
-    async fn note(&mut self, note: Note, _: &mut Context) -> Result<Note, BoxError> {
-        Ok(note)
-    }
-
-    async fn number(&mut self, number: u64, _: &mut Context) -> Result<u64, BoxError> {
-        Ok(number)
-    }
-}
-
-impl TryActor<Command> for Mirror {
-    type Error = BoxError;
-
-    async fn try_receive(&mut self, command: Command, cx: &mut Context) -> Result<(), BoxError> {
-        match command {
-            Command::Note(note) => Ok(cx.reply(&note)?),
-            Command::Number(number) => Ok(cx.reply(&number)?),
-        }
-    }
-}
-
-impl From<Note> for Command {
-    fn from(note: Note) -> Self {
-        Self::Note(note)
-    }
-}
-
-impl From<u64> for Command {
-    fn from(number: u64) -> Self {
-        Self::Number(number)
-    }
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -198,13 +149,7 @@ async fn nodes(
         arrived.fetch_add(1, Ordering::Relaxed);
         std::future::ready(())
     })?;
-    match option("--echo").as_deref() {
-        Some("protocol") => receiver.serve(Echo, "/user/echo", || Mirror).spawn(),
-        Some("enum") => {
-            receiver.actor("/user/echo", Fallible(Mirror)).accept::<Note>().accept::<u64>().spawn()
-        }
-        _ => receiver.spawn("/user/echo", async |note: Note, cx: &mut Context| cx.reply(&note)),
-    }?;
+    receiver.spawn("/user/echo", async |note: Note, cx: &mut Context| cx.reply(&note))?;
     Ok((sender, receiver))
 }
 
