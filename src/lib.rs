@@ -42,7 +42,8 @@
 //!
 //! Two nodes share one connection, on which each tell, reply and gossip message is a
 //! `ClusterFrame`. The receiving node passes each tell to a [`node::RemoteMessageSink`], which by
-//! default decodes the message and queues it for the actor at its path.
+//! default is the [`node::Directory`]. The directory decodes the message, and queues it for the
+//! actor at its path.
 //!
 //! The manual is in the `docs` directory of this package. Start with `docs/quickstart.md`.
 //!
@@ -53,6 +54,9 @@
 //! | Import the common items | [`prelude`] |
 //! | Start a node, register actors, resolve paths | [`Node`], [`node`] |
 //! | Send messages | [`RemoteRef`] |
+//! | Write an actor with several messages, and check its callers | [`protocol!`], [`Node::serve`], [`node::TypedRef`] |
+//! | Restart an actor after a panic | [`Node::serve`], [`Node::restarting`] |
+//! | Audit, filter or redirect incoming messages | [`NodeBuilder::wrap_sink`] |
 //! | Stream a reply, or notice a cancellation | [`stream`], [`node::Context::cancelled`] |
 //! | Join or leave a cluster, list members | [`node::NodeBuilder::seeds`], [`node::cluster`] |
 //! | Form a cluster through the Kubernetes API | `kubernetes` |
@@ -60,7 +64,7 @@
 //! | Use existing actors | `adapter` for kameo, ractor, actix and tower; [`node::Mailbox`], [`node::RemoteMessageSink`] |
 //! | Balance load across actors, or broadcast | [`Node::group`], [`group`] |
 //! | Run one instance of an actor per cluster | [`Node::singleton`], [`singleton`] |
-//! | Shard actors by key and persist their state | `entity::PersistentEntity` |
+//! | Shard actors by key and persist their state | `entity::PersistentEntity`, `Node::serve_entities` |
 //! | Commit events and messages together with a state | `Context::emit`, `Context::post` |
 //! | Send a message later or repeatedly | [`node::Context::start_timer`], `Context::set_reminder`, [`time`] |
 //! | Store messages durably and deliver them to consumers | `journal` |

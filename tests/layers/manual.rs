@@ -99,7 +99,13 @@ fn tutorial_listings_equal_the_example() {
 /// The tests of the examples run these programs as processes.
 #[test]
 fn first_programs_equal_their_examples() {
-    let counter = ["counter/server.rs", "counter/client.rs", "counter/kameo.rs", "counter/sink.rs"];
+    let counter = [
+        "counter/server.rs",
+        "counter/client.rs",
+        "counter/stock.rs",
+        "counter/kameo.rs",
+        "counter/sink.rs",
+    ];
     for (page, files) in [("README.md", &["greeter.rs"][..]), ("docs/quickstart.md", &counter)] {
         let listings = Page::read(&root().join(page)).compiled_examples;
         assert_eq!(listings.len(), files.len(), "{page}");
@@ -253,5 +259,11 @@ fn read(path: &Path) -> String {
 const SOURCE_DIRECTORIES: [&str; 7] =
     ["benches/", "codecs/", "examples/", "proto/", "python/", "src/", "tests/"];
 /// The files that the quickstart and the tutorial create in the reader's own project.
-const READERS_FILES: [&str; 5] =
-    ["src/auction.rs", "src/bin/client.rs", "src/bin/server.rs", "src/http.rs", "src/main.rs"];
+const READERS_FILES: [&str; 6] = [
+    "src/auction.rs",
+    "src/bin/client.rs",
+    "src/bin/server.rs",
+    "src/bin/stock.rs",
+    "src/http.rs",
+    "src/main.rs",
+];

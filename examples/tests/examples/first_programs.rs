@@ -42,6 +42,31 @@ fn counter_client_works_with_every_server() {
 }
 
 #[test]
+fn wrapping_sink_prints_the_tell_and_the_ask() {
+    let (mut server, path) = start_server("counter_sink");
+    let _client = Example::start("counter_client", &[&path]);
+    for _ in 0..2 {
+        server.stdout.expect("Received bincode:counter.v1.Add for /user/counter");
+    }
+}
+
+#[test]
+fn stock_refuses_and_restarts_as_the_manual_shows() {
+    let page = include_str!("../../../docs/quickstart.md");
+    let shown = page.lines().skip_while(|line| !line.ends_with("/user/stock")).skip(1);
+    let shown: Vec<_> = shown.take_while(|line| *line != "```").collect();
+    assert_eq!(shown.len(), 4);
+
+    let (_server, path) = start_server("counter_stock");
+    // The second caller depends on the tell that resets the stock.
+    for _ in 0..2 {
+        let output = Example::start("counter_stock", &[&path]).finish();
+        assert_eq!(output.code, Some(0), "{output:?}");
+        assert_eq!(output.stdout, shown);
+    }
+}
+
+#[test]
 fn misspelled_path_prints_what_the_manual_shows() {
     for name in ["counter_server", "counter_sink"] {
         let (_server, path) = start_server(name);
