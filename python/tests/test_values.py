@@ -171,6 +171,16 @@ def test_rust_composites_are_decoded(rust: str, body: str, annotation: Any, expe
     assert asyncio.run(ask(rust, "echo", Text(body), annotation)) == expected
 
 
+@tellwire.message("embed.v1.TooShort")
+class TooShort:
+    minimum: int
+
+
+@pytest.mark.parametrize(("body", "expected"), [("tea", Ok(Vector([3.0]))), ("", Err(TooShort(1)))])
+def test_served_rust_actor_replies_and_refuses(rust: str, body: str, expected: Any) -> None:
+    assert asyncio.run(ask(rust, "served", Text(body), Result[Vector, TooShort])) == expected
+
+
 def test_composites_and_numpy_scalars_are_replies() -> None:
     replies: list[tuple[Any, Any]] = [
         ([Raw(b"\xff")], list[Raw]),

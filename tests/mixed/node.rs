@@ -128,6 +128,28 @@ mod operated {
 
     use super::endpoint;
 
+    // The callers of a release do not know that the current version serves a protocol.
+    #[cfg(not(released))]
+    tellwire::protocol! {
+        Doubler, trait DoublerActor {
+            double: u64 => u64,
+        }
+    }
+
+    #[cfg(not(released))]
+    struct Double;
+
+    #[cfg(not(released))]
+    impl DoublerActor for Double {
+        async fn double(
+            &mut self,
+            number: u64,
+            _: &mut Context,
+        ) -> Result<u64, tellwire::BoxError> {
+            Ok(2 * number)
+        }
+    }
+
     /// With seeds, the node refuses admin queries, which include the `join` command.
     pub(super) async fn run(seeds: &[String]) -> Result<(), Box<dyn Error>> {
         let mut settings = ClusterSettings::lan();
@@ -142,8 +164,12 @@ mod operated {
         };
         let node = builder.start().await?;
 
+        #[cfg(released)]
         let double = async |number: u64, cx: &mut Context| cx.reply(&(2 * number));
+        #[cfg(released)]
         let actor = node.spawn("/user/double", double)?;
+        #[cfg(not(released))]
+        let actor = node.serve(Doubler, "/user/double", || Double).spawn()?;
         node.group("doublers").join(actor.path())?;
 
         println!("{}", node.address());
@@ -265,6 +291,13 @@ mod storage {
         println!("{}", node.address());
         while let Some(line) = tokio::task::spawn_blocking(|| io::stdin().lines().next()).await? {
             let answer = match &line?.split(' ').collect::<Vec<_>>()[..] {
+                ["double", peer, value] => {
+                    let actor = node.resolve(format!("{peer}/user/double"))?;
+                    match actor.ask::<u64, u64>(&value.parse::<u64>()?, TIMEOUT).await {
+                        Ok(doubled) => doubled.to_string(),
+                        Err(error) => format!("failed {error:?}"),
+                    }
+                }
                 ["once", key, id, gateway] => {
                     ask_once(&node.entity(KIND, key).via(&gateway.parse()?), id).await
                 }

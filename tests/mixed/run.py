@@ -39,7 +39,7 @@ from processes import (
 )
 from rollout import RolloutScenario
 from states import StatesScenario
-from storage import CollectionsScenario, RollbackScenario, StorageScenario
+from storage import CollectionsScenario, RollbackScenario, StorageScenario, request, require_equal
 
 
 class Runnable(Protocol):
@@ -129,6 +129,7 @@ class Scenario:
             self.member_without_admin_is_no_problem,
             self.queries_are_answered,
             self.queries_are_forwarded,
+            self.client_asks_actor,
             self.leave_removes_member,
             self.explain_names_killed_member,
             self.down_removes_member,
@@ -203,6 +204,13 @@ class Scenario:
         top = self.cli("top", "--rounds", "1", "--json")
         answered = {row["node"] for row in top.rows("node", "trouble") if row["trouble"] is None}
         top.require(answered == {self.entry.address, peer}, "metrics of the two nodes with admin")
+
+    def client_asks_actor(self) -> None:
+        """The actor of a new node serves a `protocol!`, which an old client does not know."""
+        if self.own.has(Capability.RECEIPTS):
+            client = self.start(self.own, "--client")
+            require_equal(request(client, f"double {self.entry.address} 21"), "42")
+            stop(client.process)
 
     def leave_removes_member(self) -> None:
         for version in (self.own, self.other):

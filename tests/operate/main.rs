@@ -22,6 +22,7 @@ mod log;
 mod metrics;
 mod partitions;
 mod passwords;
+mod protocols;
 mod recording;
 mod root_causes;
 mod signals;

@@ -3,12 +3,21 @@
 
 use tellwire::Store;
 use tellwire::diagnostic::Code;
-use tellwire::node::{Context, NodeBuilder};
+use tellwire::node::{Actor, Context, NodeBuilder};
 
 use crate::browser::{self, Browser};
 use crate::common::{Net, until, within};
 use crate::diagnostics::{Source, problem};
 use crate::{Shop, tellwire, text};
+
+/// An actor that panics at 0.
+struct Fragile;
+
+impl Actor<u32> for Fragile {
+    async fn receive(&mut self, count: u32, _: &mut Context) {
+        assert_ne!(count, 0, "intentional panic");
+    }
+}
 
 async fn assert_dashboard_shows(shop: &Shop, node: usize, texts: &[&str]) {
     if !browser::is_installed() {
@@ -129,6 +138,21 @@ async fn panic_is_resolved_after_replacement_stops_normally() {
     next.stop();
     next.stopped().await;
     assert_eq!(["-n", &address, "explain"].current().await, []);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn repeated_restarts_are_reported() {
+    let shop = Shop::start(1, |_, builder| builder).await;
+    let node = &shop.nodes[0];
+    let address = shop.address(0);
+    let cart = node.restarting("/user/cart", || Fragile).accept::<u32>().spawn().unwrap();
+    for _ in 0..2 {
+        node.resolve(cart.path()).unwrap().tell(&0_u32).unwrap();
+    }
+    let restarting = problem(Code::ActorRestarting).about("/user/cart");
+    restarting.wait_among(["-n", &address, "explain"]).await;
+    let events = text(&tellwire(&["-n", &address, "events"]).await.stdout);
+    assert!(events.contains("/user/cart failed and was restarted"), "{events}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

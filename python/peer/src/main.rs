@@ -20,6 +20,7 @@
 
 mod lines;
 mod orders;
+mod served;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::Read;
@@ -33,6 +34,8 @@ use tellwire::node::cluster::ClusterUpdate;
 use tellwire::node::{Context, ReplyError, ReplyTo};
 use tellwire_json::Json;
 use tellwire_messagepack::MessagePack;
+
+use crate::served::TooShort;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Text {
@@ -132,6 +135,7 @@ tellwire::remote_messages! {
     "embed.v1.Raw" => Raw,
     "embed.v1.Image" => Image,
     "embed.v1.Everyday" => Everyday,
+    "embed.v1.TooShort" => TooShort,
 }
 tellwire::remote_messages! {
     table RUST, codec = Bincode;
@@ -242,6 +246,7 @@ async fn serve(seeds: &[&str]) -> Result<(), Error> {
         cx.reply(&format!("ran {}", script.body))
     })?;
     node.spawn("/user/secret", async |secret: Secret, cx: &mut Context| cx.reply(&secret.number))?;
+    served::spawn(&node)?;
     node.group("echoes").join("/user/echo")?;
     println!("{}", node.address());
     std::future::pending().await
