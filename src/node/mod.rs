@@ -329,7 +329,7 @@ impl Node {
     /// # Errors
     ///
     /// Returns `RegisterError` if the path is malformed, not local or already registered, or if the
-    /// node has stopped or uses a custom sink. No registration is changed.
+    /// node has stopped or has replaced its directory with a sink. No registration is changed.
     pub fn register<M, B>(
         &self,
         path: impl IntoActorPath,
@@ -675,8 +675,8 @@ impl Registration {
     /// # Errors
     ///
     /// Returns `RegisterError` if the path is malformed, not local or already registered, if no
-    /// message type is accepted, or if the node has stopped or uses a custom sink. No registration
-    /// is changed.
+    /// message type is accepted, or if the node has stopped or has replaced its directory with a
+    /// sink. No registration is changed.
     pub fn register(self) -> Result<ActorPath, RegisterError> {
         let path = self.path?;
         self.core.register(&path, self.acceptors, self.when_full, self.allowed_peers)?;
