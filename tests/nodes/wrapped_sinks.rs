@@ -3,17 +3,22 @@
 //! With `TELLWIRE_TEST_WRAP_SINK` set, all other tests also run behind a wrapper.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tellwire::codec::encode;
 use tellwire::event::Reason;
 use tellwire::node::{
-    AskError, Context, DeliverError, Directory, InboundTell, Peers, RemoteMessageSink, StartError,
+    Actor, AskError, Context, DeliverError, Directory, InboundTell, Peers, RemoteMessageSink,
+    StartError,
 };
 use tellwire::transport::InProcessNetwork;
-use tellwire::{Node, NodeBuilder, UniqueAddress};
+use tellwire::{Node, NodeBuilder, RemoteRef, Settings, Terminated, UniqueAddress};
 use tokio::sync::Semaphore;
+use tokio::time::sleep;
 
-use crate::common::{Double, Doubled, LONG, Net, collector, next_dead_letter, until_accounted};
+use crate::common::{
+    Double, Doubled, LONG, Net, association, collector, next_dead_letter, until_accounted,
+};
 
 type Deliver = dyn Fn(&Directory, InboundTell<'_>) -> Result<(), DeliverError> + Send + Sync;
 
@@ -43,6 +48,85 @@ async fn wrapper_sees_tells_and_asks_but_no_service_traffic() {
     let expected = [1, 2].map(|number| ("/user/double".to_owned(), Double(number)));
     assert_eq!(seen.drain(), expected);
     until_accounted(&bob, &ada).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn wrapper_that_refuses_everything_does_not_break_a_death_watch() {
+    struct Watcher(RemoteRef, Box<dyn Fn(Terminated) + Send>);
+
+    impl Actor<Terminated> for Watcher {
+        async fn receive(&mut self, notice: Terminated, _: &mut Context) {
+            (self.1)(notice);
+        }
+
+        async fn on_start(&mut self, cx: &mut Context) {
+            cx.watch(&self.0).unwrap();
+        }
+    }
+
+    let (ada, bob) = pair(|_, _| Err(Reason::SinkRefused.into())).await;
+    let (record, mut seen) = collector();
+    let missing = ada.resolve(bob.path("/user/missing")).unwrap();
+    ada.spawn("/user/watcher", Watcher(missing, Box::new(record))).unwrap();
+    let notice = seen.next().await;
+
+    bob.resolve(ada.path("/user/watcher")).unwrap().tell(&notice).unwrap();
+    sleep(LONG).await;
+    assert!(seen.try_next().is_none(), "a peer has forged a notice");
+}
+
+#[cfg(feature = "entities")]
+#[tokio::test(start_paused = true)]
+async fn wrapper_sees_local_messages_to_groups_singletons_and_entities() {
+    let refuse = |_: &Directory, _: InboundTell<'_>| Err(Reason::SinkRefused.into());
+    let builder = Net::Mem(InProcessNetwork::new()).builder().single_node();
+    let builder = builder.wrap_sink(move |directory| Wrapper(directory, Box::new(refuse)));
+    let node = builder.spawn("/user/double", double).start().await.unwrap();
+    node.cluster().when_up().await.unwrap();
+    node.group("group").join("/user/double").unwrap();
+    node.singleton_with("one", |node, run| node.spawn(run.path, double)).start().unwrap();
+    node.entities("kind", |_| double).start().unwrap();
+
+    for name in ["group", "one"] {
+        assert!(node.group(name).ask_any::<_, Doubled>(&Double(1), LONG).await.is_err());
+    }
+    let entity = node.entity("kind", "key");
+    for _ in 0..2 {
+        assert!(entity.ask::<_, Doubled>(&Double(1), LONG).await.is_err());
+    }
+    entity.tell(&Double(1)).unwrap();
+    sleep(LONG).await;
+    assert_eq!(node.stats().dead_letters_for(Reason::SinkRefused), 5);
+}
+
+#[tokio::test]
+async fn tell_that_a_wrapper_handles_during_a_shutdown_is_not_also_lost() {
+    for _ in 0..20 {
+        let (record, mut seen) = collector();
+        let (ada, bob) = pair(move |_, _| {
+            record(());
+            Ok(())
+        })
+        .await;
+        let target = bob.resolve(ada.path("/user/wrapper")).unwrap();
+        target.tell(&0_u64).unwrap();
+        seen.next().await;
+        let (node, address) = (bob.clone(), ada.address());
+        let sending = tokio::spawn(async move {
+            let mut sent = 0;
+            while association(&node, &address).up_since.is_some() {
+                sent += u64::from(target.tell(&sent).is_ok());
+                tokio::task::yield_now().await;
+            }
+            sent
+        });
+        ada.shutdown(LONG).await;
+        let sent = sending.await.unwrap();
+        bob.shutdown(Duration::from_millis(50)).await;
+        let stats = bob.stats();
+        let refused: u64 = stats.refused_by_peers.iter().map(|(_, count)| count).sum();
+        assert_eq!(seen.drain().len() as u64 + refused + stats.dead_letters_total(), sent);
+    }
 }
 
 #[tokio::test]
@@ -89,10 +173,11 @@ async fn access_rule_checks_the_real_peer() {
 
 #[tokio::test(start_paused = true)]
 async fn changed_tells_keep_their_order_under_backpressure() {
-    const COUNT: u64 = 100_000;
+    const COUNT: u64 = 20_000;
     let (ada, bob) = pair(|directory, tell| {
+        // A window of these texts exceeds the bytes of credit, which the small numbers do not.
         let mut payload = Vec::new();
-        encode(&format!("{:040}", tell.decode::<u64>()?), &mut payload).unwrap();
+        encode(&format!("{:0200}", tell.decode::<u64>()?), &mut payload).unwrap();
         let mut tell = tell;
         (tell.target, tell.payload) = ("/user/texts", &payload);
         tell.wire_name = "bincode:tellwire.v1.String";
@@ -114,7 +199,7 @@ async fn changed_tells_keep_their_order_under_backpressure() {
             numbers.send(&number).await.unwrap();
         }
     });
-    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    sleep(Duration::from_secs(1)).await;
     assert!(ada.stats().tells_received < COUNT / 2, "the sender was not slowed down");
     permits.add_permits(1);
     sending.await.unwrap();
@@ -145,6 +230,9 @@ async fn pair(
     deliver: impl Fn(&Directory, InboundTell<'_>) -> Result<(), DeliverError> + Send + Sync + 'static,
 ) -> (Node, Node) {
     let net = Net::Mem(InProcessNetwork::new());
-    let builder = net.builder().wrap_sink(|directory| Wrapper(directory, Box::new(deliver)));
+    let mut settings = Settings::local();
+    settings.inbound.mailbox_bytes = 64 * 1024;
+    let builder = net.builder().settings(settings);
+    let builder = builder.wrap_sink(|directory| Wrapper(directory, Box::new(deliver)));
     (builder.spawn("/user/double", double).start().await.unwrap(), net.node().await)
 }

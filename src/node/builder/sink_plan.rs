@@ -40,6 +40,7 @@ impl NodeBuilder {
     /// The sink sees the tells and asks to actors and entities, also from its own node. It does not
     /// see timers, notices of a death watch, journal records, stored messages such as posts and
     /// reminders, or the traffic of services, which includes all paths under `/system/`.
+    /// Tells that move with their entity's queue have passed only the sink of the earlier host.
     ///
     /// An `ask_once`, a read and an edit of an entity arrive in an envelope with a manifest that
     /// starts with `tellwire.`, which hides the message inside. A message that another host

@@ -5,6 +5,7 @@
 //! (`routes.rs`).
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use crate::event::Reason;
 use crate::format::Described;
@@ -13,6 +14,7 @@ use crate::node::inbound::credit::CreditTracker;
 use crate::node::inbound::link_peer::LinkPeer;
 use crate::node::inbound::to_sink::deliver_to_sink;
 use crate::node::mailbox::Envelope;
+use crate::node::mailbox::access::Peers;
 use crate::node::mailbox::directory::RegistrationState;
 use crate::node::mailbox::rejected::{Rejected, RejectedTell};
 use crate::node::mailbox::route::{Leftover, charge};
@@ -61,6 +63,10 @@ pub(super) fn deliver_by_name(
         return Delivered::rejected(Reason::NodeStopped, envelope);
     }
     match delivery.sink() {
+        // The peer counts this tell as lost, so a wrapper must neither handle nor refuse it.
+        Some(_) if from.peer.was_sent_final_count.load(Ordering::Acquire) => {
+            Delivered::rejected(Reason::NodeStopped, envelope)
+        }
         Some(sink) => deliver_to_sink(&*sink.sink, delivery, charges, envelope),
         None => delivery.deliver_once(tell, described, charges, envelope),
     }
@@ -111,9 +117,18 @@ impl TellByName<'_> {
     /// Returns the custom sink that receives this tell, if any.
     fn sink(&self) -> Option<&CustomSink> {
         self.core.sink.as_ref().filter(|sink| {
-            let is_for_system = sink.wraps_directory && self.tell.target.starts_with(SYSTEM);
-            !is_for_system && !self.is_for_service()
+            let is_hidden = sink.wraps_directory && self.is_internal();
+            !is_hidden && !self.is_for_service()
         })
+    }
+
+    /// Returns whether the tell is for a system path, or is a notice such as `Terminated`, which
+    /// the directory accepts only from this node.
+    fn is_internal(&self) -> bool {
+        let services = self.core.directory.services();
+        let codec = self.core.registry.find(self.tell.wire_name);
+        self.tell.target.starts_with(SYSTEM)
+            || codec.and_then(|codec| services.allowed_senders(codec)) == Some(&Peers::Nobody)
     }
 
     /// Returns whether the tell is for one of the node's services rather than for the user's sink.
