@@ -21,6 +21,7 @@ impl Node {
     /// watchers notice nothing. Its timers end, and `on_stop` does not run. The message that has
     /// caused the panic is not repeated: an ask fails with
     /// [`Reason::Panicked`](crate::event::Reason::Panicked), and a tell becomes a dead letter.
+    /// Only a journal delivers its record again, as after any failure.
     ///
     /// The factory runs in the actor's task, before `on_start`. If either panics, or if `on_start`
     /// returns an error, the actor restarts too. The first restart is immediate, and consecutive

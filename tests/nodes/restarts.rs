@@ -130,6 +130,51 @@ async fn panicking_factory_is_retried_without_blaming_the_last_tell() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn handler_that_panics_before_it_returns_its_future_restarts_too() {
+    struct Eager;
+
+    impl Actor<u64> for Eager {
+        fn receive(&mut self, number: u64, cx: &mut Context) -> impl Future<Output = ()> + Send {
+            if number == PANIC {
+                resume_unwind(Box::new("planned"));
+            }
+            cx.reply(&number).unwrap();
+            std::future::ready(())
+        }
+    }
+
+    let (ada, _) = pair().await;
+    ada.restarting(PATH, || Eager).accept::<u64>().spawn().unwrap();
+    let actor = ada.resolve(PATH).unwrap();
+    assert_eq!(actor.ask::<_, u64>(&PANIC, LONG).await, Err(AskError::Failed(Reason::Panicked)));
+    assert_eq!(actor.ask(&7_u64, LONG).await, Ok(7_u64));
+}
+
+#[cfg(feature = "store")]
+#[tokio::test]
+async fn journal_repeats_its_record_after_a_restart_and_keeps_the_order() {
+    struct Reader(Arc<AtomicU32>, Box<dyn Fn(u64) + Send>);
+
+    impl Actor<u64> for Reader {
+        async fn receive(&mut self, number: u64, _: &mut Context) {
+            if self.0.fetch_add(1, Ordering::Relaxed) == 2 {
+                resume_unwind(Box::new("planned"));
+            }
+            (self.1)(number);
+        }
+    }
+
+    let node = Net::Mem(InProcessNetwork::new()).node().await;
+    let ((record, mut seen), calls) = (collector(), Arc::default());
+    let factory = move || Reader(Arc::clone(&calls), Box::new(record.clone()));
+    node.restarting(PATH, factory).accept::<u64>().spawn().unwrap();
+    let journal = node.journal::<u64>("numbers", &Store::in_memory()).unwrap();
+    journal.append_all(&[1, 2, 3, 4, 5]).await.unwrap();
+    let _follower = journal.follow(&node.resolve(PATH).unwrap()).start().unwrap();
+    assert_eq!(seen.take(5).await, [1, 2, 3, 4, 5]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn actor_stops_at_its_limit() {
     for (limit, failure) in [(0, PANIC), (2, PANIC), (2, ERROR)] {
         let (ada, bob) = pair().await;

@@ -50,10 +50,11 @@ impl<A> Restarting<A> {
     }
 }
 
-impl<T, A: Actor<T>> Actor<T> for Restarting<A> {
-    fn receive(&mut self, message: T, cx: &mut Context) -> impl Future<Output = ()> + Send {
+impl<T: Send, A: Actor<T>> Actor<T> for Restarting<A> {
+    // The task catches only the panics of a future, so the handler must be called inside of one.
+    async fn receive(&mut self, message: T, cx: &mut Context) {
         let Some(actor) = &mut self.actor else { unreachable!("the start hook creates the actor") };
-        actor.receive(message, cx)
+        actor.receive(message, cx).await;
     }
 
     fn on_start(&mut self, cx: &mut Context) -> impl Future<Output = ()> + Send {
