@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use tellwire::entity::{AskOnceError, Collection, ProtocolRef, Span};
 use tellwire::prelude::*;
 
+use crate::deployments::simulated_cluster;
 use crate::fixtures::{Backend, WAIT, eventually, single_node};
 
 const SALES: Collection<u64, u32> = Collection::new("sales");
@@ -53,6 +54,7 @@ impl StockActor for Shelf {
         self.count += count;
         match count {
             100 => Err("the shelf is full".into()),
+            300 => std::future::pending().await,
             200 => resume_unwind(Box::new("planned")),
             _ => Ok(self.count),
         }
@@ -79,6 +81,10 @@ impl StockActor for Shelf {
     async fn on_start(&mut self, _: &mut Context) -> Result<(), BoxError> {
         self.activations += 1;
         Ok(())
+    }
+
+    async fn on_stop(&mut self, _: &mut Context) {
+        self.count = 0;
     }
 }
 
@@ -128,6 +134,42 @@ async fn entity_without_a_store_rolls_back_too() {
     let tea = shelf(&node, "tea");
     assert!(tea.ask(&Add(100), WAIT).await.is_err());
     assert_eq!(tea.ask(&Add(2), WAIT).await, Ok(3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn entities_move_with_their_queues_and_without_the_changes_of_the_stop_hook() {
+    let network = simulated_cluster(2, 1).await;
+    let nodes = [0, 1].map(|index| network.node(index).unwrap());
+    for node in &nodes {
+        node.serve_entities(Stock, "shelf", Shelf::default()).shards(16).start().unwrap();
+    }
+    let shelves = Vec::from_iter((0..16).map(|key| shelf(&nodes[0], &key.to_string())));
+    for shelf in &shelves {
+        assert_eq!(shelf.ask(&Add(5), WAIT).await, Ok(5));
+    }
+    let leaving = Some(nodes[1].address());
+    assert!(shelves.iter().any(|shelf| shelf.untyped().location() == leaving));
+    for shelf in shelves.iter().cycle().take(160) {
+        shelf.tell(&Add(1)).unwrap();
+    }
+    nodes[1].shutdown(WAIT).await;
+    for shelf in &shelves {
+        assert_eq!(shelf.ask(&Add(0), WAIT).await, Ok(15));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn turn_that_times_out_is_rolled_back_and_passivation_keeps_the_stored_state() {
+    let node = single_node().await;
+    let kind = node.serve_entities(Stock, "shelf", Shelf::default()).shards(16);
+    let second = Duration::from_secs(1);
+    kind.persist_in(&Store::in_memory()).turn_timeout(second).idle_after(second).start().unwrap();
+    let tea = shelf(&node, "tea");
+    assert_eq!(tea.ask(&Add(1), WAIT).await, Ok(1));
+    assert!(tea.ask(&Add(300), WAIT).await.is_err());
+    assert_eq!(tea.ask(&Add(1), WAIT).await, Ok(2));
+    tokio::time::sleep(10 * second).await;
+    assert_eq!(tea.ask(&Add(1), WAIT).await, Ok(3));
 }
 
 async fn host(store: &Store) -> Node {

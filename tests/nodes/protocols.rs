@@ -156,3 +156,66 @@ async fn same_handlers_serve_a_singleton() {
     singleton.start().unwrap();
     assert_eq!(node.group("stock").typed::<Stock>().ask_any(&Add(6), LONG).await, Ok(6));
 }
+
+/// The expansion must compile without warnings, whatever names its surroundings define.
+#[deny(warnings)]
+mod hygiene {
+    use tellwire::node::Context;
+    use tellwire::{BoxError, Terminated};
+
+    #[expect(dead_code, reason = "the names only hide those of the prelude")]
+    mod shadows {
+        pub(super) struct Result;
+        pub(super) struct Ok;
+        pub(super) trait Send {}
+        pub(super) trait Future {}
+    }
+    #[expect(unused_imports, reason = "the macro must not use them")]
+    use self::shadows::{Future, Ok, Result, Send};
+
+    tellwire::protocol! {
+        pub(super) Watching, trait Watcher {
+            r#type: String,
+            cx: u64 => bool,
+            message: Terminated,
+        }
+    }
+
+    /// Watches a path, and remembers whether any actor has ended.
+    pub(super) struct Guard(pub(super) bool);
+
+    type Reply<T> = std::result::Result<T, BoxError>;
+
+    impl Watcher for Guard {
+        async fn r#type(&mut self, path: String, cx: &mut Context) -> Reply<()> {
+            cx.watch(&cx.resolve(path)?)?;
+            std::panic::resume_unwind(Box::new("planned"))
+        }
+
+        async fn cx(&mut self, _: u64, _: &mut Context) -> Reply<bool> {
+            Reply::Ok(self.0)
+        }
+
+        async fn message(&mut self, _: Terminated, _: &mut Context) -> Reply<()> {
+            self.0 = true;
+            Reply::Ok(())
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn row_receives_the_notice_of_a_watch_from_before_a_restart() {
+    // A caller implements no handlers, and may declare its own table.
+    tellwire::protocol! { Asking, trait Unused { has_seen: u64 => bool, unused: u8 } }
+
+    let node = Net::Mem(InProcessNetwork::new()).node().await;
+    let watched = node.spawn("/user/watched", async |_: u64, _: &mut Context| {}).unwrap();
+    node.serve(hygiene::Watching, "/user/guard", || hygiene::Guard(false)).spawn().unwrap();
+    let guard = node.resolve_typed::<Asking>("/user/guard").unwrap();
+    guard.untyped().tell(&"/user/watched".to_owned()).unwrap();
+    assert_eq!(guard.ask(&0_u64, LONG).await, Ok(false));
+    watched.stop();
+    tokio::time::sleep(LONG).await;
+    assert_eq!(guard.ask(&0_u64, LONG).await, Ok(true));
+    assert_eq!(node.stats().actor_restarts, 1);
+}

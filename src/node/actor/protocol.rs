@@ -149,8 +149,8 @@ macro_rules! protocol {
                 async { ::core::result::Result::Ok(()) }
             }
 
-            /// Runs after the last message, but not after a panic. An entity does not store the
-            /// changes of this hook.
+            /// Runs after the last message, but not after a panic. In an entity, the hook runs
+            /// on a clone of the state, so its changes are discarded.
             fn on_stop(
                 &mut self,
                 _cx: &mut $crate::node::Context,

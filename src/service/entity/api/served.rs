@@ -215,7 +215,7 @@ impl<P> Clone for ProtocolRef<P> {
     }
 }
 
-impl<P: ServedBy<S>, S: Send + 'static> Actor<Call<P>> for Hosted<P, S> {
+impl<P: ServedBy<S>, S: Clone + Send + 'static> Actor<Call<P>> for Hosted<P, S> {
     async fn receive(&mut self, call: Call<P>, cx: &mut Context) {
         // After a panic or a timeout, the entity is activated again.
         self.is_active = false;
@@ -232,7 +232,8 @@ impl<P: ServedBy<S>, S: Send + 'static> Actor<Call<P>> for Hosted<P, S> {
 
     async fn on_stop(&mut self, cx: &mut Context) {
         if std::mem::take(&mut self.is_active) {
-            P::stop(&mut self.state, cx).await;
+            // The hook is not a turn, and the state may still move to another node or be reused.
+            P::stop(&mut self.state.clone(), cx).await;
         }
     }
 }
