@@ -148,6 +148,15 @@ async fn handler_that_panics_before_it_returns_its_future_restarts_too() {
     let actor = ada.resolve(PATH).unwrap();
     assert_eq!(actor.ask::<_, u64>(&PANIC, LONG).await, Err(AskError::Failed(Reason::Panicked)));
     assert_eq!(actor.ask(&7_u64, LONG).await, Ok(7_u64));
+
+    // An actor without restarts stops, and accounts for its queue.
+    let plain = ada.spawn("/user/plain", Eager).unwrap();
+    for number in [PANIC, 7] {
+        ada.resolve(plain.path()).unwrap().tell(&number).unwrap();
+    }
+    plain.stopped().await;
+    assert!(!ada.directory().contains("/user/plain"));
+    assert_eq!(ada.stats().dead_letters_for(Reason::ActorStopped), 1);
 }
 
 #[cfg(feature = "store")]

@@ -58,19 +58,28 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         self.registration.record_task();
         let stop = Arc::clone(&self.stop);
         let gate = Arc::clone(&self.context.core.gate);
-        let outcome = {
+        let has_panicked = {
             let living = pin!(self.live());
+            let living = pin!(panics(living));
             let interrupted = cancelled(&stop.interrupted);
             // An actor that is interrupted before its first poll never starts.
+            let may_start = !stop.interrupted.is_cancelled();
             tokio::select! { biased;
-                () = gate.guard(|| stop.pass.get(), living), if !stop.interrupted.is_cancelled() => {
-                    Some(())
+                has_panicked = gate.guard(|| stop.pass.get(), living), if may_start => {
+                    Some(has_panicked)
                 }
                 () = interrupted => None,
             }
         };
-        if outcome.is_none() {
-            tracing::trace!(path = %self.context.path, "actor interrupted by the node");
+        match has_panicked {
+            // A handler can panic before it returns its future.
+            Some(true) => {
+                self.is_handling = false;
+                self.report_panic();
+                self.end_after_failure(true);
+            }
+            Some(false) => {}
+            None => tracing::trace!(path = %self.context.path, "actor interrupted by the node"),
         }
         self.shut_down();
     }
@@ -90,13 +99,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
                 break;
             }
             if !Box::pin(self.restart(has_started)).await {
-                let path = &self.context.path;
-                if has_panicked {
-                    tracing::error!(%path, "actor panicked and is stopped");
-                } else {
-                    tracing::error!(%path, "actor failed and is stopped");
-                }
-                return self.stop.has_panicked.store(true, Ordering::Release);
+                return self.end_after_failure(has_panicked);
             }
         }
         if !self.context.is_unhandled {
@@ -328,6 +331,16 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
             reply_to.fail(Reason::Panicked);
         }
         self.reject_current(Reason::Panicked, "the actor panicked while handling this message");
+    }
+
+    fn end_after_failure(&self, has_panicked: bool) {
+        let path = &self.context.path;
+        if has_panicked {
+            tracing::error!(%path, "actor panicked and is stopped");
+        } else {
+            tracing::error!(%path, "actor failed and is stopped");
+        }
+        self.stop.has_panicked.store(true, Ordering::Release);
     }
 
     /// Unregisters the actor. An interrupted message and all queued messages become dead letters,
