@@ -14,8 +14,11 @@
 //!
 //! Layer 3.
 
+#[cfg_attr(not(feature = "store"), allow(dead_code, reason = "no database exists"))]
+pub(crate) mod claims;
 mod client;
 mod holder;
+pub(crate) mod watch;
 
 use std::fmt;
 use std::time::Duration;

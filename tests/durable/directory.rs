@@ -90,7 +90,7 @@ async fn single_node_waits_only_for_the_leases_of_a_crashed_predecessor() {
     let site = Site::default();
     let mut host = site.start().await;
     assert!(host.time_to_serve().await < 2 * SECOND);
-    for (downtime, limit) in [(None, 2), (Some(0), 17), (Some(3_600), 9)] {
+    for (downtime, limit) in [(None, 1_000), (Some(0), 11_500), (Some(3_600), 7_500)] {
         sleep(10 * SECOND).await;
         if let Some(downtime) = downtime {
             host.kill().await;
@@ -100,7 +100,7 @@ async fn single_node_waits_only_for_the_leases_of_a_crashed_predecessor() {
         }
         host = site.start().await;
         let time = host.time_to_serve().await;
-        assert!(time < limit * SECOND, "{time:?} after a downtime of {downtime:?}");
+        assert!(time.as_millis() < limit, "{time:?} after a downtime of {downtime:?}");
     }
 }
 
@@ -120,7 +120,7 @@ async fn service_resumes_after_any_subset_is_replaced_at_new_addresses() {
             survivors.push(site.start().await);
         }
         let time = survivors[2].time_to_serve().await;
-        assert!(time < 35 * SECOND, "{time:?} for the subset {subset:03b}");
+        assert!(time < 13 * SECOND, "{time:?} for the subset {subset:03b}");
     }
 }
 
@@ -175,7 +175,7 @@ async fn cluster_that_has_lost_its_lease_ends_although_it_misses_no_member() {
         host.connection.cut();
     }
     let other = site.start_with(|builder| builder.transport(InProcessNetwork::new())).await;
-    assert!(other.time_to_serve().await > 10 * SECOND);
+    assert!(other.time_to_serve().await > 9 * SECOND);
     for host in &hosts {
         host.connection.restore();
     }

@@ -39,6 +39,8 @@ mod posts;
 #[expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 mod protocols;
 mod recorder;
+#[expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+mod recovery;
 mod reminders;
 #[expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 mod replies;

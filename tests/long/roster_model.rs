@@ -4,8 +4,8 @@
 //! Any roster may follow any other, so every suspicion may be false. Steps interleave freely, which
 //! covers loss, delay, pauses and crashes. Paxos is reduced to one proposal per epoch, which the
 //! seats accept one by one, and a lease lasts one tick. A second model covers leases that grow and
-//! shrink, and a third covers succession. The random worlds in `proto/src/roster` cover competing
-//! proposals and clock drift.
+//! shrink, a third covers succession, and a fourth covers the takeover with a database URL. The
+//! random worlds in `proto/src/roster` cover competing proposals and clock drift.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -13,6 +13,8 @@
 mod lease_lengths;
 #[path = "roster_model/succession.rs"]
 mod succession;
+#[path = "roster_model/takeover.rs"]
+mod takeover;
 
 use std::time::Duration;
 

@@ -37,6 +37,12 @@ pub struct FailoverSettings {
     ///
     /// Default: `false`.
     pub exclusive: bool,
+    /// With a database URL, how long a *stray* watches the cluster's lease before it takes over. A
+    /// stray is a new process that has seen a running cluster, but has reached none of its members.
+    /// Set this to zero if the instances of a deploy cannot reach each other.
+    ///
+    /// Default: 1 min. Range: 0 to 1 h.
+    pub stray_wait: Duration,
 }
 
 impl Default for FailoverSettings {
@@ -46,6 +52,7 @@ impl Default for FailoverSettings {
             lease: Duration::from_millis(700),
             silence: Duration::from_millis(3_500),
             exclusive: false,
+            stray_wait: Duration::from_secs(60),
         }
     }
 }

@@ -196,6 +196,7 @@ impl ClusterSettings {
             ("join.probe_interval", self.join.probe_interval, interval_range),
             ("failover.lease", self.failover.lease, MIN_LEASE..=MAX_LEASE),
             ("failover.silence", self.failover.silence, MIN_SILENCE..=MAX_INTERVAL),
+            ("failover.stray_wait", self.failover.stray_wait, Duration::ZERO..=MAX_INTERVAL),
             ("tombstone_age", self.tombstone_age, MIN_TOMBSTONE_AGE..=MAX_TOMBSTONE_AGE),
         ];
         if let Some((setting, value, range)) =
@@ -286,7 +287,9 @@ settings_serde! {
         first_estimate: Time,
     }
     DowningSettings { stable_after: Plain, unstable: Plain }
-    FailoverSettings { enabled: Plain, lease: Time, silence: Time, exclusive: Plain }
+    FailoverSettings {
+        enabled: Plain, lease: Time, silence: Time, exclusive: Plain, stray_wait: Time,
+    }
     Minimum { members: Plain, of_role: Plain }
     JoinSettings { seed_timeout: Time, ask_interval: Time, retry_after: Time, probe_interval: Time }
 }

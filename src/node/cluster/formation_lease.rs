@@ -4,6 +4,7 @@
 //! that are partitioned from each other therefore do not form two clusters. All members renew the
 //! lease, because any member may lose access to the lease backend. A running cluster depends on the
 //! backend only while it misses members, which form the next cluster if the lease expires.
+//! With a database URL, `database_leases` has the lease instead.
 //!
 //! This module also detects address conflicts. A node that was given the first seed's address, for
 //! example through a copied configuration file, regards itself as the first seed. A node with an
@@ -33,8 +34,6 @@ use crate::roster::ClusterLease;
 #[derive(Default)]
 pub(crate) struct FormationGuard {
     lease: Option<LeaseClient>,
-    /// Set if the node finds its cluster through a database, where the lease alone decides.
-    directory: Option<Arc<DirectoryStatus>>,
     lease_name: String,
     /// Whether the node's advertised address was configured explicitly.
     has_explicit_address: bool,
@@ -51,8 +50,8 @@ pub(crate) struct FormationGuard {
     conflict: Option<String>,
     /// The reason why the lease could not be acquired.
     lease_error: Option<String>,
-    /// Whether the backend has answered the latest request.
-    has_answered: bool,
+    /// Whether an address check has ended.
+    has_checked: bool,
     /// The time since which this member's renewals have found the lease held by another cluster.
     refused_since: Option<Instant>,
     /// The time since which a manual command to form a cluster has been blocked.
@@ -89,14 +88,15 @@ enum Purpose {
 impl FormationGuard {
     pub(crate) fn new(core: &Core, machine: &Membership) -> Self {
         let lease = core.slots.get::<NodeLease>().map(|slot| slot.0.clone());
+        let lease = lease.filter(|_| core.slots.get::<DirectoryStatus>().is_none());
         let lease_name = format!("cluster/{}", core.address().system());
-        let directory = core.slots.get();
         let has_explicit_address = machine.asks_first();
-        Self { lease, directory, lease_name, has_explicit_address, ..Self::default() }
+        Self { lease, lease_name, has_explicit_address, ..Self::default() }
     }
 
-    pub(crate) fn has_directory(&self) -> bool {
-        self.directory.is_some()
+    /// Returns whether no other node is known or suspected to answer at this node's address.
+    pub(crate) fn is_address_free(&self, machine: &Membership) -> bool {
+        self.conflict.is_none() && (self.has_checked || !machine.asks_first())
     }
 
     /// Returns the time at which the next lease request or address check is due.
@@ -156,13 +156,8 @@ impl FormationGuard {
             Phase::Member | Phase::Exiting if machine.is_losing() => Purpose::Test,
             Phase::Member | Phase::Exiting => Purpose::Renew,
             _ if machine.is_succeeding() && !has_waited => Purpose::Test,
-            _ if self.is_stray() => Purpose::Test,
             _ => Purpose::Form,
         }
-    }
-
-    fn is_stray(&self) -> bool {
-        self.directory.as_ref().is_some_and(|directory| directory.is_stray())
     }
 
     /// Returns whether this node has to check that no other node uses its address. A member with
@@ -179,13 +174,8 @@ impl FormationGuard {
         let was_taken = std::mem::take(&mut self.was_taken);
         let has_lapsed = self.renewed_at(machine).is_some_and(|at| at + STOP_AFTER <= now())
             && self.needs_lease(machine);
-        if was_taken && (has_lapsed || self.has_directory())
-            || has_lapsed && machine.has_met_other_cluster(now())
-        {
+        if has_lapsed && (was_taken || machine.has_met_other_cluster(now())) {
             machine.handle_succeeded(now());
-        }
-        if let Some(directory) = self.directory.as_ref().filter(|_| machine.cluster().is_some()) {
-            directory.record_membership();
         }
         if self.has_lease_problem && !matches!(machine.phase(), Phase::Member | Phase::Exiting) {
             self.record_renewal(core, None);
@@ -276,14 +266,11 @@ impl FormationGuard {
                 None => std::future::pending().await,
             };
         self.record_conflict(core, conflict);
-        self.has_answered = matches!(lease_result, Some(Ok(_)));
-        if purpose != Purpose::Test {
+        self.has_checked = true;
+        if purpose != Purpose::Test && self.lease.is_some() {
             self.record_renewal(core, lease_result.as_ref().filter(|_| purpose == Purpose::Renew));
             if let Some(Ok(taken)) = &lease_result {
                 self.record_holder(id, requested_at, taken);
-                // This also covers a member that has joined a cluster after it was succeeded.
-                let is_refused = purpose == Purpose::Renew && matches!(taken, Taken::Others { .. });
-                self.was_taken |= is_refused && self.has_directory();
             }
         }
         self.lease_error = match lease_result {
@@ -352,12 +339,8 @@ impl FormationGuard {
 
     /// Returns the reason why this node is blocked from forming a cluster, if the node is otherwise
     /// ready to do so.
-    pub(crate) fn blocked_reason(&self, core: &Core, machine: &Membership) -> Option<String> {
+    pub(crate) fn blocked_reason(&self, machine: &Membership) -> Option<String> {
         machine.poll_forming()?;
-        let lacks_lease = self.has_answered && (self.lease_error.is_some() || self.is_stray());
-        if let Some(directory) = self.directory.as_ref().filter(|_| lacks_lease) {
-            return Some(directory.describe_wait(core.address()));
-        }
         let conflict = self.conflict.as_ref().map(|_| "another node answers at its address");
         let reason = conflict.or(self.lease_error.as_deref())?;
         if machine.is_order_held_up() {
@@ -373,7 +356,7 @@ impl FormationGuard {
 ///
 /// In a large cluster, only the leader keeps the normal interval, so that the load on the lease
 /// backend does not grow with the cluster.
-fn idle_renewal_interval(machine: &Membership) -> Duration {
+pub(super) fn idle_renewal_interval(machine: &Membership) -> Duration {
     let factor = machine.gossip().member_count().div_ceil(MAX_RENEWALS_PER_INTERVAL);
     if factor <= 1 || machine.state().leader() == Some(machine.own()) {
         return RENEW_INTERVAL;

@@ -29,6 +29,7 @@
 pub(crate) mod address_check;
 pub(crate) mod centre_record;
 pub(crate) mod client_seeds;
+mod database_leases;
 pub(crate) mod dial_back;
 pub(crate) mod directory_status;
 pub(crate) mod discovery;

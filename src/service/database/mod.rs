@@ -154,7 +154,8 @@ async fn start_with_directory(
     directory: Arc<dyn Directory>,
     services: &[ServicePlan],
 ) -> Result<Node, StartError> {
-    let status = Arc::new(DirectoryStatus::new(store.backend().id()));
+    let claims = store.session().claims().ok_or_else(|| refusal("the store has no leases"))?;
+    let status = Arc::new(DirectoryStatus::new(store.backend().id(), claims));
     let seeds = DirectorySeeds::new(&builder, Arc::clone(&directory), Arc::clone(&status));
     let schemes = seeds.schemes();
     let server = directory.server_address();

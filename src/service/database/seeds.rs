@@ -7,7 +7,6 @@ use parking_lot::Mutex;
 
 use crate::address::Address;
 use crate::node::NodeBuilder;
-use crate::node::clock::now;
 use crate::node::cluster::directory_status::DirectoryStatus;
 use crate::seeds::{Seeds, SeedsError};
 use crate::store::directory::{Directory, Filter};
@@ -44,7 +43,6 @@ impl Seeds for DirectorySeeds {
         let entries = match self.directory.select(&self.system, Filter::Running).await {
             Ok(entries) => entries,
             Err(error) => {
-                self.status.record_members(now(), None);
                 let remembered = self.remembered.as_ref().map(|seeds| seeds.lock().clone());
                 let remembered = remembered.filter(|seeds| !seeds.is_empty());
                 return remembered.ok_or_else(|| SeedsError::new(error.to_string()));
@@ -61,7 +59,7 @@ impl Seeds for DirectorySeeds {
             }
             members.extend(entry.cluster.map(|_| address));
         }
-        self.status.record_members(now(), Some(members));
+        self.status.record_members(members);
         if let Some(remembered) = self.remembered.as_ref().filter(|_| !seeds.is_empty()) {
             remembered.lock().clone_from(&seeds);
         }

@@ -31,6 +31,7 @@ use super::layouts::Layouts;
 use super::transfer::Transfer;
 use super::{Outcome, StoreError, WriteError, WriteOp};
 use crate::lease::Lease;
+use crate::lease::claims::Claims;
 
 /// The ways in which backends differ. The default describes a file.
 #[derive(Debug, Clone, Copy, Default)]
@@ -100,6 +101,11 @@ pub(crate) trait Session: EntityStorage {
 
     /// Returns the directory of a shared store.
     fn directory(&self) -> Option<Arc<dyn Directory>> {
+        None
+    }
+
+    /// Returns the watched leases of a store that has a directory.
+    fn claims(&self) -> Option<Arc<dyn Claims>> {
         None
     }
 

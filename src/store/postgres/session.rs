@@ -16,6 +16,7 @@ use super::reads::{ABOUT, unescape};
 use super::writer::batch::escape;
 use super::writer::closed_error;
 use crate::lease::Lease;
+use crate::lease::claims::Claims;
 use crate::store::backend::{EntityStorage, Session};
 use crate::store::blocking::{Readers, WriterThread, recv_from_thread};
 use crate::store::collections::{Revision, RowQuery, StoredRows, SweepScope};
@@ -98,6 +99,10 @@ impl Session for PostgresSession {
     }
 
     fn directory(&self) -> Option<Arc<dyn Directory>> {
+        Some(Arc::new(Arc::clone(&self.backend)))
+    }
+
+    fn claims(&self) -> Option<Arc<dyn Claims>> {
         Some(Arc::new(Arc::clone(&self.backend)))
     }
 

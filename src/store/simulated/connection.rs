@@ -8,6 +8,7 @@ use tokio::runtime::Handle;
 use super::{CommitFault, Leg, Server, SimulatedLink};
 use crate::deterministic::watch;
 use crate::lease::Lease;
+use crate::lease::claims::Claims;
 use crate::store::backend::{JournalCache, OffsetStorage, Session};
 use crate::store::blocking::Readers;
 use crate::store::directory::Directory;
@@ -186,6 +187,10 @@ impl Session for Arc<Connection> {
 
     fn directory(&self) -> Option<Arc<dyn Directory>> {
         Some(Self::clone(self))
+    }
+
+    fn claims(&self) -> Option<Arc<dyn Claims>> {
+        Some(Arc::<Connection>::clone(self))
     }
 
     fn readers(&self) -> Option<&Readers> {

@@ -1,4 +1,5 @@
-//! The leases of a simulated database, with the rules of `take_2`, `take_7` and `release_2`.
+//! The leases of a simulated database, with the rules of `take_2`, `take_7`, `claim_9` and
+//! `release_2`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,7 +8,8 @@ use async_trait::async_trait;
 use tokio::time::Instant;
 
 use super::connection::Connection;
-use crate::lease::{Attempt, Lease, LeaseError, Taken};
+use crate::lease::claims::{Claim, Claims, LeaseRow};
+use crate::lease::{Attempt, Lease, LeaseError, TTL, Taken};
 use crate::store::Backend;
 use crate::store::clock::wall_micros;
 
@@ -25,6 +27,10 @@ struct Grant {
     token: u64,
     /// `None` after the lease was released.
     expires_at: Option<Instant>,
+    /// The time of the latest renewal, from which the version derives.
+    renewed_at: Instant,
+    /// The number of renewals, which may share a time.
+    renewals: u64,
 }
 
 impl LeaseTable {
@@ -45,9 +51,44 @@ impl LeaseTable {
             }
             Some(grant) => time.max(grant.token + 1),
         };
-        let expires_at = Some(now + duration.min(MAX_DURATION));
-        self.grants.insert(name.to_owned(), Grant { holder: holder.to_owned(), token, expires_at });
+        self.grant(name, holder, token, duration);
         Taken::Yours { number: token }
+    }
+
+    fn grant(&mut self, name: &str, holder: &str, token: u64, duration: Duration) {
+        let renewed_at = Instant::now();
+        let expires_at = Some(renewed_at + duration.min(MAX_DURATION));
+        let renewals = self.grants.get(name).map_or(0, |grant| grant.renewals + 1);
+        let grant = Grant { holder: holder.to_owned(), token, expires_at, renewed_at, renewals };
+        self.grants.insert(name.to_owned(), grant);
+    }
+
+    /// Returns whether the claim has succeeded.
+    fn claim(&mut self, Claim { name, holder, replaces }: &Claim, duration: Duration) -> bool {
+        let Some(holder) = holder else { return false };
+        let row = self.row(name);
+        let token = if row.holder.as_ref() == Some(holder) {
+            row.token
+        } else if row.remaining.is_zero() && replaces.as_ref() == Some(&row.version) {
+            (wall_micros() / 1_000).max(row.token + 1)
+        } else {
+            return false;
+        };
+        self.grant(name, holder, token, duration.max(row.remaining.min(TTL)));
+        true
+    }
+
+    fn row(&self, name: &str) -> LeaseRow {
+        let Some(Grant { holder, token, expires_at, renewed_at, renewals }) = self.grants.get(name)
+        else {
+            return LeaseRow::default();
+        };
+        LeaseRow {
+            holder: expires_at.map(|_| holder.clone()),
+            token: *token,
+            version: format!("{renewals} {renewed_at:?} {}", expires_at.is_some()).into_bytes(),
+            remaining: expires_at.map(|end| end - Instant::now()).unwrap_or_default(),
+        }
     }
 
     fn take_unless_expired(&mut self, name: &str, holder: &str, duration: Duration) -> Attempt {
@@ -102,6 +143,25 @@ impl Lease for Connection {
 
     fn id(&self) -> Option<String> {
         Some(format!("{:032x}", Backend::id(self)))
+    }
+}
+
+#[async_trait]
+impl Claims for Connection {
+    async fn claim(
+        &self,
+        claims: [Claim; 2],
+        duration: Duration,
+    ) -> Result<[LeaseRow; 2], LeaseError> {
+        self.with_leases(|leases| {
+            for claim in &claims {
+                if !leases.claim(claim, duration) {
+                    break;
+                }
+            }
+            claims.map(|claim| leases.row(&claim.name))
+        })
+        .await
     }
 }
 

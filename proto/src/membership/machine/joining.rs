@@ -453,10 +453,16 @@ impl Membership {
             .push(PendingSend::Pdu(seed, MembershipPdu::InitJoin { from, cluster, settings }));
     }
 
-    pub(super) fn form(&mut self, now: Instant) {
+    /// Returns the id for a cluster that this node would form now.
+    #[doc(hidden)]
+    pub fn draw_cluster_id(&mut self, now: Instant) -> ClusterId {
         // Mix in the node key, so that two nodes with the same RNG seed still draw different ids.
         let random = self.rng.u64(..) ^ NodeKey::of(&self.own).get();
-        let id = ClusterId::formed_at(self.removal_time(now), random);
+        ClusterId::formed_at(self.removal_time(now), random)
+    }
+
+    pub(super) fn form(&mut self, now: Instant) {
+        let id = self.draw_cluster_id(now);
         if !self.downing.has_lease() && !self.needs_formation_permit {
             return self.form_as(now, id);
         }
@@ -510,7 +516,7 @@ impl Membership {
         }
     }
 
-    fn form_as(&mut self, now: Instant, id: ClusterId) {
+    pub(super) fn form_as(&mut self, now: Instant, id: ClusterId) {
         if self.gossip.add(Member::joining(self.own.clone(), self.profile.clone())).is_err() {
             return;
         }

@@ -64,6 +64,7 @@ impl Membership {
             let mut plan = leader::plan(&view, minimum);
             if !plan.promote.iter().all(|(node, _)| self.has_seat_if_needed(node)) {
                 plan.promote.clear();
+                self.postpone_last_exits(&mut plan);
             }
             self.unconverged_since = None;
             self.probe_other_survivors(now);

@@ -68,6 +68,7 @@ mod interface;
 mod join_commands;
 mod joining;
 mod leader_actions;
+mod lease_alone;
 mod losses;
 mod manual_down;
 mod non_member_diagnostics;

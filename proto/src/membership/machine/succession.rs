@@ -6,7 +6,7 @@
 //! them. At all other times, a cluster does not depend on the backend.
 //!
 //! Nodes that find each other through a database follow a simpler rule: the lease alone decides who
-//! forms the cluster, and the members always need it.
+//! forms the cluster, and the members always need it; see `lease_alone`.
 
 use std::time::Instant;
 
@@ -42,8 +42,7 @@ impl Membership {
         // A member that has just been downed still relays, until its next incarnation begins.
         self.cluster.is_some()
             && self.profile.supports_succession()
-            && (self.succession.is_decisive
-                || !self.reported.unreachable.is_empty()
+            && (!self.reported.unreachable.is_empty()
                 || self.gossip.members().any(|member| member.status() == MemberStatus::Down)
                 || self.losses.count_at(renewed_at))
     }
@@ -93,14 +92,6 @@ impl Membership {
     /// Adds the identity of the backend's instance to the settings that all members must share.
     pub fn set_lease_instance(&mut self, id: &str) {
         self.shared_settings.insert("lease.store+instance", id);
-    }
-
-    /// Makes the lease alone decide who forms a cluster. Must be called before joining.
-    ///
-    /// All members must share a data centre, because a second one would close the roster.
-    pub fn form_by_lease_alone(&mut self) {
-        self.succession.is_decisive = true;
-        self.shared_settings.insert("data_centre+name", self.profile.data_centre().as_str());
     }
 
     /// Records whether the backend names this node's data centre as the only one.

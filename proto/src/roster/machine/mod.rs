@@ -19,8 +19,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use self::planning::SurvivalCheck;
-pub use self::relaying::ANCHOR_TTL;
-use self::relaying::Anchor;
+pub use self::relaying::{ANCHOR_TTL, WATCHED_ANCHOR_RELIED_ON};
+use self::relaying::{Anchor, AnchorTiming};
 use self::seat::HeardRelay;
 use self::voting::Vote;
 use super::holds::Holds;
@@ -67,6 +67,7 @@ pub struct Failover {
     cluster_lease: Option<ClusterLease>,
     /// In exclusive mode, this seat's latest result of renewing the external lease.
     anchor: Option<Anchor>,
+    anchor_timing: AnchorTiming,
     /// The earliest time of the next request for the external lease.
     renew_anchor_at: Instant,
     /// The holds that the next epoch must carry.
@@ -121,6 +122,7 @@ impl Failover {
             resumed_at: None,
             cluster_lease: None,
             anchor: None,
+            anchor_timing: AnchorTiming::ANY_BACKEND,
             renew_anchor_at: now,
             carried_holds: Holds::default(),
             holds: Holds::default(),
@@ -275,6 +277,12 @@ impl Failover {
     #[must_use]
     pub fn roster(&self) -> Option<&Arc<Roster>> {
         self.roster.as_ref()
+    }
+
+    /// Returns the last epoch of the latest roster that has closed while this node followed it.
+    #[must_use]
+    pub fn last_closed(&self) -> Option<&Roster> {
+        self.closed.back().map(Arc::as_ref)
     }
 
     /// Returns the other seats that do not answer this node's pulses. Only a relay sends pulses.

@@ -18,7 +18,37 @@ pub(super) struct Anchor {
     pub(super) until: Instant,
 }
 
+/// The times of the external lease, from the time of a request.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct AnchorTiming {
+    /// How long a relay relies on the lease. The rest of its duration allows for drift, and for
+    /// steps of the backend's clock.
+    relied_on: Duration,
+    renew_after: Duration,
+    retry_after: Duration,
+}
+
+impl AnchorTiming {
+    pub(super) const ANY_BACKEND: Self = Self {
+        relied_on: Duration::from_secs(10),
+        renew_after: Duration::from_secs(5),
+        retry_after: Duration::from_secs(1),
+    };
+
+    /// A request waits for the next pulse, so the requests come about once per second.
+    const WATCHED: Self = Self {
+        relied_on: WATCHED_ANCHOR_RELIED_ON,
+        renew_after: Duration::from_millis(880),
+        retry_after: Duration::from_millis(880),
+    };
+}
+
 impl Failover {
+    /// Renews the external lease every second, because contenders watch it for changes.
+    pub fn use_watched_anchor(&mut self) {
+        self.anchor_timing = AnchorTiming::WATCHED;
+    }
+
     /// Records the result of an [`Output::Probe`].
     pub fn handle_probe(&mut self, now: Instant, uid: Uid, result: ProbeResult) {
         let Some((roster, relay)) = self.roster.clone().zip(self.relay.as_mut()) else { return };
@@ -37,8 +67,11 @@ impl Failover {
     pub fn handle_anchor(&mut self, requested_at: Instant, id: u64, token: u64) {
         let Some(roster) = self.roster.clone().filter(|roster| roster.id() == id) else { return };
         if requested_at >= self.readings_valid_from {
-            self.anchor = Some(Anchor { token, until: requested_at + ANCHOR_RELIED_ON });
-            self.renew_anchor_at = requested_at + ANCHOR_RENEW_INTERVAL;
+            let AnchorTiming { relied_on, renew_after, .. } = self.anchor_timing;
+            let renewed = Anchor { token, until: requested_at + relied_on };
+            // Requests overlap, so an answer may be older than the previous answer.
+            self.anchor = self.anchor.filter(|known| known.until > renewed.until).or(Some(renewed));
+            self.renew_anchor_at = self.renew_anchor_at.max(requested_at + renew_after);
             self.needs_review = true;
             self.use_relay_lease(&roster);
         }
@@ -163,7 +196,7 @@ impl Failover {
     fn renew_anchor_if_due(&mut self, now: Instant, roster: &Roster) {
         let needs_anchor = self.config.is_exclusive && roster.terms().mode == Mode::Active;
         if needs_anchor && self.renew_anchor_at <= now {
-            self.renew_anchor_at = now + ANCHOR_RETRY_INTERVAL;
+            self.renew_anchor_at = now + self.anchor_timing.retry_after;
             self.outputs.push_back(Output::RenewAnchor(roster.id()));
         }
     }
@@ -226,8 +259,5 @@ impl Failover {
 const RELAYS: usize = 3;
 /// The duration for which the external lease of exclusive mode is acquired.
 pub const ANCHOR_TTL: Duration = Duration::from_secs(15);
-/// How long a relay relies on the external lease, from the time of its request. The rest of the
-/// duration allows for drift, and for steps of the backend's clock.
-const ANCHOR_RELIED_ON: Duration = Duration::from_secs(10);
-const ANCHOR_RENEW_INTERVAL: Duration = Duration::from_secs(5);
-const ANCHOR_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a relay relies on an external lease that contenders watch.
+pub const WATCHED_ANCHOR_RELIED_ON: Duration = Duration::from_secs(6);

@@ -57,6 +57,15 @@ impl Failover {
         }
     }
 
+    /// Returns whether this relay reaches half of the voters, which may still win the tie lease.
+    #[must_use]
+    pub fn may_win_tie(&self) -> bool {
+        let Some((roster, relay)) = self.roster.as_ref().zip(self.relay.as_ref()) else {
+            return false;
+        };
+        !matches!(self.vote.tie, Tie::Lost) && roster.is_half(&relay.responsive_voters(roster))
+    }
+
     /// Proposes a change if this node is a relay, a change is needed, and it is this relay's turn.
     pub(super) fn review(&mut self, now: Instant, survives: SurvivalCheck<'_>) {
         let Some((roster, relay)) = self.roster.clone().zip(self.relay.as_ref()) else { return };

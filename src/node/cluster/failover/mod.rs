@@ -5,6 +5,7 @@
 
 mod handle;
 mod members;
+mod position;
 mod requests;
 
 use std::sync::Arc;
@@ -15,8 +16,10 @@ use tokio::task::JoinSet;
 use self::handle::Demand;
 pub(crate) use self::handle::FailoverHandle;
 use self::members::MemberFeed;
+pub(crate) use self::position::Position;
 use self::requests::Outcome;
 use super::ClusterView;
+use super::directory_status::DirectoryStatus;
 use super::succession::SuccessionHandle;
 use crate::address::{Address, UniqueAddress};
 use crate::association::AssociationState;
@@ -62,6 +65,12 @@ pub(crate) struct FailoverDriver {
     /// In exclusive mode, the ID of the latest roster that this node has followed.
     anchored: Option<u64>,
     has_left_last: bool,
+    /// Whether the node has a database URL, so that the membership task makes the lease requests.
+    has_database: bool,
+    /// The roster whose lease the membership task has yet to request.
+    anchor_request: Option<u64>,
+    /// The latest closed roster that the membership task has been told of.
+    reported_closed: Option<u64>,
     /// Whether no work may start yet, because the cluster can have a roster but none is active.
     awaits_roster: bool,
     buffer: Vec<u8>,
@@ -76,7 +85,11 @@ impl FailoverDriver {
     ) -> Self {
         let config = handle.config;
         // The UID is random, and differs between incarnations.
-        let machine = Failover::new(now(), core.local(), config, core.local().uid().get());
+        let mut machine = Failover::new(now(), core.local(), config, core.local().uid().get());
+        let has_database = core.slots.get::<DirectoryStatus>().is_some();
+        if has_database {
+            machine.use_watched_anchor();
+        }
         core.gate.set_lease(machine.lease_until());
         Self {
             core: Arc::clone(core),
@@ -99,6 +112,9 @@ impl FailoverDriver {
             cluster_lease: None,
             anchored: None,
             has_left_last: false,
+            has_database,
+            anchor_request: None,
+            reported_closed: None,
             awaits_roster: true,
             buffer: Vec::new(),
         }
@@ -112,7 +128,9 @@ impl FailoverDriver {
         loop {
             let has_messages = self.step(membership);
             let standing = self.machine.standing(now());
-            if standing != self.standing || !self.evicted.is_empty() || self.ended.is_some() {
+            let has_news =
+                !self.evicted.is_empty() || self.ended.is_some() || self.anchor_request.is_some();
+            if standing != self.standing || has_news {
                 self.log_mode(&standing);
                 self.standing = standing;
                 return;
@@ -300,6 +318,9 @@ impl FailoverDriver {
                 Output::Send(to, pdu) => self.send(&to, &pdu),
                 Output::Probe { node, timeout } => self.probe(node, timeout),
                 Output::RequestTie(request) => self.request_tie(request),
+                Output::RenewAnchor(roster) if self.has_database => {
+                    self.anchor_request = Some(roster);
+                }
                 Output::RenewAnchor(roster) => self.renew_anchor(roster),
                 Output::Evicted(nodes) => self.evicted.extend(nodes),
                 Output::Ended(end) => self.ended = Some(end),

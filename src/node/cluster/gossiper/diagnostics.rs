@@ -34,7 +34,7 @@ impl Gossiper {
         for problem in core.diagnostics().active() {
             explanation.report(problem);
         }
-        let blocked = self.formation_guard.blocked_reason(core, &self.machine);
+        let blocked = self.blocked_reason();
         if let Some(JoinProgress::Asking { forms_in, .. }) = &mut explanation.joining {
             forms_in.take_if(|_| blocked.is_some());
         }
@@ -67,7 +67,7 @@ impl Gossiper {
         } else if self.report_schedule.is_seed_check_due(now) {
             let mut explanation = self.machine.explain(now);
             self.add_link_errors(&mut explanation);
-            if self.formation_guard.has_directory() {
+            if self.database_leases.is_some() {
                 self.log_wait_for_lease(&explanation);
             } else if let Some(seed) = first_of_unreachable_seeds(&explanation) {
                 self.report_schedule.stop_seed_checks();
@@ -78,11 +78,17 @@ impl Gossiper {
         }
     }
 
+    /// Returns the reason why this node does not form a cluster, although it is otherwise ready.
+    fn blocked_reason(&self) -> Option<String> {
+        let in_database = || self.database_leases.as_ref()?.blocked_reason(&self.machine);
+        self.formation_guard.blocked_reason(&self.machine).or_else(in_database)
+    }
+
     /// Logs why a node with a directory does not form a cluster, if no listed node answers it.
     fn log_wait_for_lease(&mut self, explanation: &Explanation) {
         let Some(JoinProgress::Asking { seeds, .. }) = &explanation.joining else { return };
         let is_alone = !seeds.iter().any(|seed| self.machine.has_heard(now(), seed));
-        let reason = self.formation_guard.blocked_reason(&self.core, &self.machine);
+        let reason = self.blocked_reason();
         if let Some(cause) = reason.filter(|_| is_alone) {
             self.report_schedule.stop_seed_checks();
             tracing::warn!(cause, "waiting to join or form a cluster");
@@ -137,7 +143,7 @@ impl Gossiper {
     /// Notifies waiting callers if no seed can ever admit this node.
     pub(super) fn handle_refused_handshake(&self) {
         // A directory also lists the addresses of dead processes, which others may now use.
-        if self.machine.phase() != Phase::Joining || self.formation_guard.has_directory() {
+        if self.machine.phase() != Phase::Joining || self.database_leases.is_some() {
             return;
         }
         let progress = self.machine.explain(now()).joining;
@@ -152,7 +158,7 @@ impl Gossiper {
     /// Tells the state machine whether authentication failures or this node's configuration prevent
     /// contact with the seeds.
     pub(super) fn update_authentication(&mut self, now: Instant) {
-        if self.formation_guard.has_directory() {
+        if self.database_leases.is_some() {
             return;
         }
         let has_auth_failure = fails_authentication(&self.core, &self.machine);

@@ -24,6 +24,7 @@ use crate::membership::succession_pdu::SuccessionPdu;
 use crate::node::clock::{now, sleep_until};
 use crate::node::cluster::TaskChannels;
 use crate::node::cluster::address_check::PendingJoiners;
+use crate::node::cluster::database_leases::{Answer, DatabaseLeases, Outlook};
 use crate::node::cluster::dial_back::DialBackCheck;
 use crate::node::cluster::failover::FailoverDriver;
 use crate::node::cluster::formation_lease::FormationGuard;
@@ -61,6 +62,8 @@ pub(crate) struct Gossiper {
     failover: FailoverDriver,
     tie_breaker: TieBreaker,
     formation_guard: FormationGuard,
+    /// Present with a database URL.
+    database_leases: Option<DatabaseLeases>,
     /// Whether this node was asked to leave or is shutting down, and so must not rejoin.
     stays_out: bool,
     /// Whether only this node's own configuration prevents the node from forming a cluster; see
@@ -99,6 +102,7 @@ impl Gossiper {
         let failover = FailoverDriver::new(&core, handle, succession(), channels.view.subscribe());
         let tie_breaker = TieBreaker::new(&core, succession());
         let formation_guard = FormationGuard::new(&core, &machine);
+        let database_leases = DatabaseLeases::new(&core, &machine);
         Self {
             core,
             machine,
@@ -117,6 +121,7 @@ impl Gossiper {
             failover,
             tie_breaker,
             formation_guard,
+            database_leases,
             stays_out: false,
             is_misconfigured: false,
             is_end_confirmed: false,
@@ -135,6 +140,7 @@ impl Gossiper {
         loop {
             // The guard goes first, so that a succeeded cluster sends no promise to merge.
             self.formation_guard.poll(&core, &mut self.machine);
+            self.poll_database_leases(None);
             self.flush_output();
             self.tie_breaker.poll(&core, &mut self.machine);
             self.failover.set_cluster_lease(self.formation_guard.cluster_lease(&self.machine));
@@ -148,6 +154,7 @@ impl Gossiper {
             tokio::select! { biased;
                 () = core.tasks.cancel.cancelled() => break,
                 () = self.failover.run(&mut self.machine) => self.failover.apply(&mut self.machine),
+                answer = next_answer(&mut self.database_leases) => self.poll_database_leases(answer),
                 Some(event) = self.events.next() => self.handle_node_event(event),
                 Some(command) = self.channels.commands.recv() => self.handle_command(command),
                 () = self.pending_work.done() => {}
@@ -163,7 +170,7 @@ impl Gossiper {
                     }
                 }
                 may_form = self.formation_guard.next_result(&core) => {
-                    if let Some(id) = may_form {
+                    if let Some(id) = may_form.filter(|_| self.database_leases.is_none()) {
                         self.machine.handle_may_form(now(), id);
                     }
                 }
@@ -177,6 +184,32 @@ impl Gossiper {
                 self.rejoin().await;
             }
         }
+    }
+
+    /// Processes an answer about the leases in the database, and starts the requests that are due.
+    fn poll_database_leases(&mut self, answer: Option<Answer>) {
+        let outlook = self.outlook();
+        let Some(leases) = &mut self.database_leases else { return };
+        match answer {
+            Some(answer) => {
+                leases.handle_answer(answer, &mut self.machine, &mut self.failover, outlook);
+            }
+            None => leases.poll(&mut self.machine, &mut self.failover, outlook),
+        }
+    }
+
+    fn outlook(&self) -> Outlook {
+        let may_join = match self.machine.phase() {
+            Phase::Joining => !self.stays_out,
+            Phase::Stopped(cause) => self.rejoins_after(cause),
+            _ => self.rejoins_after(StopCause::Downed),
+        };
+        let is_leaving = |own: &Member| own.status() == MemberStatus::Leaving;
+        let is_leaving = self.stays_out
+            || self.machine.phase() == Phase::Exiting
+            || self.machine.gossip().member(self.machine.own()).is_some_and(is_leaving);
+        let is_address_free = self.formation_guard.is_address_free(&self.machine);
+        Outlook { may_form: may_join && is_address_free && !is_leaving, is_leaving }
     }
 
     /// Returns the current time, after letting the state machine check for a process pause.
@@ -194,6 +227,7 @@ impl Gossiper {
             self.failover.stays_until(),
             self.tie_breaker.poll_timeout(&self.machine),
             self.formation_guard.poll_timeout(&self.machine),
+            self.database_leases.as_ref().and_then(DatabaseLeases::poll_timeout),
             self.dial_back.poll_timeout(),
         ];
         timers.into_iter().flatten().min()
@@ -359,6 +393,14 @@ impl Gossiper {
         while let Some(removed) = self.quarantines.poll(now, has_pending_asks) {
             self.quarantine(&removed);
         }
+    }
+}
+
+/// Waits for the next answer about the leases in the database. Cancel safe.
+async fn next_answer(leases: &mut Option<DatabaseLeases>) -> Option<Answer> {
+    match leases {
+        Some(leases) => leases.next_answer().await,
+        None => std::future::pending().await,
     }
 }
 

@@ -49,7 +49,9 @@ impl Gossiper {
         }
         // The release must start before the end of the membership is published, because a shutdown
         // then continues, and waits only for the writes that have started.
-        if self.formation_guard.release_if_last(&self.core, &self.machine) {
+        if let Some(leases) = &mut self.database_leases {
+            leases.release_if_last(&self.machine);
+        } else if self.formation_guard.release_if_last(&self.core, &self.machine) {
             self.failover.release_anchor();
         }
         let events: Vec<ClusterEvent> = std::iter::from_fn(|| self.machine.poll_event()).collect();

@@ -150,6 +150,13 @@ const MIGRATIONS: &[Migration] = &[
         sql: include_str!("../writer/locks.sql"),
         is_present: "to_regproc('tellwire.is_locked_8') IS NOT NULL",
     },
+    Migration {
+        marker: "claims",
+        revision: 1,
+        tables: &[],
+        sql: include_str!("../claims.sql"),
+        is_present: "to_regproc('tellwire.claim_9') IS NOT NULL",
+    },
 ];
 
 impl Target {
