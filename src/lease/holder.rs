@@ -67,6 +67,24 @@ impl Holder {
         }
     }
 
+    /// Like [`acquire_for_until`](Self::acquire_for_until), but sends `attempt` in place of
+    /// `take_unless_expired`.
+    #[cfg(feature = "entities")]
+    pub(crate) async fn acquire_with(
+        &self,
+        attempt: impl Future<Output = Result<Attempt, LeaseError>>,
+        ttl: Duration,
+        deadline: Instant,
+    ) -> Result<Taken, LeaseError> {
+        match self.request(deadline, attempt).await? {
+            Attempt::Expired { .. } if self.client.has_steady_contact() => {
+                let takeover = self.client.backend.take(&self.name, &self.holder, ttl);
+                self.request(deadline, takeover).await
+            }
+            attempt => Ok(attempt.into()),
+        }
+    }
+
     /// Requests a tie-break lease, and returns whether this holder has won. Nobody renews such a
     /// lease, so there is no holder to wait for.
     pub(crate) async fn break_tie(&self) -> Result<bool, LeaseError> {

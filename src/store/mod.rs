@@ -43,6 +43,7 @@ mod redb;
 mod shared;
 #[cfg(all(feature = "store", feature = "testkit"))]
 pub(crate) mod simulated;
+pub(crate) mod top_up;
 pub(crate) mod transfer;
 mod upkeep;
 

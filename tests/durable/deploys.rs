@@ -217,3 +217,29 @@ async fn kind_belongs_to_one_system_until_the_operator_renames_it() {
     assert_eq!(other.entity("sum", "a").ask(&1_u64, WAIT).await, Ok(6_u64));
     assert_eq!(problem(&other, Code::EntityOtherSystem).await, None);
 }
+
+#[tokio::test(start_paused = true)]
+async fn cluster_keeps_its_kind_while_any_host_reaches_the_database() {
+    const HOSTS: usize = 12;
+    let database = SimulatedDatabase::new();
+    let start = |node: Node| {
+        let link = database.connect();
+        let echo = async |_: &mut u64, (): (), cx: &mut Context| cx.reply(&());
+        node.entities_with("echo", 0, echo).shards(16).persist_in(&link.store()).start().unwrap();
+        link
+    };
+    let blue = simulated_cluster(HOSTS, 1).await;
+    let green = simulated_cluster(1, 2).await;
+    let links = Vec::from_iter((0..HOSTS).map(|index| start(blue.node(index).unwrap())));
+    let last = blue.node(HOSTS - 1).unwrap();
+    last.entity("echo", "a").ask::<_, ()>(&(), WAIT).await.unwrap();
+    let _link = start(green.node(0).unwrap());
+    sleep(10 * SECOND).await;
+
+    for link in &links[..HOSTS - 1] {
+        link.cut();
+    }
+    sleep(20 * SECOND).await;
+    assert_eq!(problem(&last, Code::EntityStoreConflict).await, None);
+    assert!(problem(&green.node(0).unwrap(), Code::EntityStoreConflict).await.is_some());
+}

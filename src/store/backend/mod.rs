@@ -28,10 +28,11 @@ use super::directory::Directory;
 use super::health::Health;
 use super::id_types::{IdPage, IdQuery};
 use super::layouts::Layouts;
+use super::top_up::TopUp;
 use super::transfer::Transfer;
 use super::{Outcome, StoreError, WriteError, WriteOp};
-use crate::lease::Lease;
 use crate::lease::claims::Claims;
+use crate::lease::{Attempt, Lease, LeaseError};
 
 /// The ways in which backends differ. The default describes a file.
 #[derive(Debug, Clone, Copy, Default)]
@@ -111,4 +112,9 @@ pub(crate) trait Session: EntityStorage {
 
     /// Lets the time pass that a read on the caller's thread would take.
     async fn delay_read(&self) {}
+
+    /// Tops up a lease of a shared store.
+    async fn top_up_lease(&self, _request: TopUp) -> Result<Attempt, LeaseError> {
+        Err(LeaseError::new("the store has no leases"))
+    }
 }

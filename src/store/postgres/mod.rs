@@ -24,6 +24,7 @@ mod reads;
 mod schema;
 mod session;
 mod sync;
+mod top_up;
 mod transfer;
 mod writer;
 
@@ -52,6 +53,7 @@ use self::leases::LeaseQueue;
 use self::log::retention::{self, RetentionState};
 use self::schema::init::About;
 use self::session::PostgresSession;
+use self::top_up::TopUpQueue;
 use self::writer::Writer;
 use self::writer::calls::Calls;
 use super::Write;
@@ -90,6 +92,7 @@ pub(super) struct PostgresBackend {
     row_reads: Queue<RowQuery>,
     sweep: SweepCursor,
     lease_queue: LeaseQueue,
+    top_ups: TopUpQueue,
     /// Limits the number of concurrent read queries to `MAX_READERS`.
     read_permits: Semaphore,
     cache: MetadataCache,
@@ -305,6 +308,7 @@ impl PostgresBackend {
             row_reads: Queue::new(),
             sweep: SweepCursor::default(),
             lease_queue: LeaseQueue::default(),
+            top_ups: TopUpQueue::default(),
             read_permits: Semaphore::new(MAX_READERS),
             cache: MetadataCache::default(),
             health: Health::default(),

@@ -15,8 +15,8 @@ use super::entities::states::{ListKeys, ReadState, ReadVersion};
 use super::reads::{ABOUT, unescape};
 use super::writer::batch::escape;
 use super::writer::closed_error;
-use crate::lease::Lease;
 use crate::lease::claims::Claims;
+use crate::lease::{Attempt, Lease, LeaseError};
 use crate::store::backend::{EntityStorage, Session};
 use crate::store::blocking::{Readers, WriterThread, recv_from_thread};
 use crate::store::collections::{Revision, RowQuery, StoredRows, SweepScope};
@@ -25,6 +25,7 @@ use crate::store::indexes::{IndexStatus, IndexedState, PageQuery, PageResult};
 use crate::store::pending::{BucketQuery, DueBucket, DueKeys, DueRows, DueScan, Timed};
 use crate::store::pending_listing::{Backlog, ListedRow, Selection};
 use crate::store::receipts::{ReceiptQuery, StoredReplies};
+use crate::store::top_up::TopUp;
 use crate::store::{EncodedState, Outcome, StoreError, Version, WriteError, WriteOp};
 
 pub(super) struct PostgresSession {
@@ -104,6 +105,10 @@ impl Session for PostgresSession {
 
     fn claims(&self) -> Option<Arc<dyn Claims>> {
         Some(Arc::new(Arc::clone(&self.backend)))
+    }
+
+    async fn top_up_lease(&self, request: TopUp) -> Result<Attempt, LeaseError> {
+        self.backend.top_up(request).await
     }
 
     fn readers(&self) -> Option<&Readers> {

@@ -7,8 +7,8 @@ use tokio::runtime::Handle;
 
 use super::{CommitFault, Leg, Server, SimulatedLink};
 use crate::deterministic::watch;
-use crate::lease::Lease;
 use crate::lease::claims::Claims;
+use crate::lease::{Attempt, Lease, LeaseError};
 use crate::store::backend::{JournalCache, OffsetStorage, Session};
 use crate::store::blocking::Readers;
 use crate::store::directory::Directory;
@@ -17,6 +17,7 @@ use crate::store::layouts::Layouts;
 use crate::store::pending::Timed;
 use crate::store::redb::{RedbBackend, TableAccess};
 use crate::store::shared::{self, FollowerOffset, JournalRange, MetadataCache, SharedServer};
+use crate::store::top_up::TopUp;
 use crate::store::{Journals, Outcome, Store, StoreError, WriteError, WriteOp};
 
 pub(super) struct Connection {
@@ -191,6 +192,10 @@ impl Session for Arc<Connection> {
 
     fn claims(&self) -> Option<Arc<dyn Claims>> {
         Some(Arc::<Connection>::clone(self))
+    }
+
+    async fn top_up_lease(&self, request: TopUp) -> Result<Attempt, LeaseError> {
+        self.top_up(&request).await
     }
 
     fn readers(&self) -> Option<&Readers> {

@@ -12,6 +12,7 @@ use crate::lease::claims::{Claim, Claims, LeaseRow};
 use crate::lease::{Attempt, Lease, LeaseError, TTL, Taken};
 use crate::store::Backend;
 use crate::store::clock::wall_micros;
+use crate::store::top_up::TopUp;
 
 /// The leases by name. Expiry follows tokio's clock, because a test skips only the wall clocks.
 #[derive(Clone, Default)]
@@ -106,6 +107,17 @@ impl LeaseTable {
         }
     }
 
+    fn top_up(&mut self, request: &TopUp) -> Attempt {
+        let now = Instant::now();
+        let sufficient = now + request.min_remaining..=now + request.duration;
+        let lasts = |grant: &&Grant| grant.expires_at.is_some_and(|end| sufficient.contains(&end));
+        let own = self.grants.get(&request.name).filter(|grant| grant.holder == request.holder);
+        match own.filter(lasts) {
+            Some(grant) => Attempt::Decided(Taken::Yours { number: grant.token }),
+            None => self.take_unless_expired(&request.name, &request.holder, request.duration),
+        }
+    }
+
     pub(super) fn is_held(&self, name: &str) -> bool {
         let expires_at = self.grants.get(name).and_then(|grant| grant.expires_at);
         expires_at.is_some_and(|end| end > Instant::now())
@@ -113,6 +125,10 @@ impl LeaseTable {
 }
 
 impl Connection {
+    pub(super) async fn top_up(&self, request: &TopUp) -> Result<Attempt, LeaseError> {
+        self.with_leases(|leases| leases.top_up(request)).await
+    }
+
     async fn with_leases<T: Send>(
         &self,
         call: impl FnOnce(&mut LeaseTable) -> T + Send,

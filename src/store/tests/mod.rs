@@ -15,6 +15,7 @@ mod journals;
 mod leases;
 mod reminders;
 mod sync;
+mod top_ups;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -55,12 +55,15 @@ async fn idle_kinds_share_their_polls_and_still_find_reminders_without_hints() {
 }
 
 #[tokio::test]
-async fn few_of_many_hosts_keep_the_lease_of_a_kind_alive() {
+async fn many_hosts_write_the_lease_of_a_kind_as_rarely_as_one() {
     const HOSTS: usize = 15;
     let Some(server) = server() else { return };
     let url = server.database().unwrap();
     let run = |sql: &str| server.run(&url, sql).unwrap();
-    let store = Store::connect(&url).await.unwrap();
+    let mut stores = Vec::new();
+    for _ in 0..3 {
+        stores.push(Store::connect(&url).await.unwrap());
+    }
     let network = InProcessNetwork::new();
     let mut nodes = Vec::<Node>::new();
     for number in 0..HOSTS {
@@ -72,9 +75,9 @@ async fn few_of_many_hosts_keep_the_lease_of_a_kind_alive() {
         nodes.push(node);
     }
     until("the cluster", || nodes.iter().all(|node| node.cluster().members().len() == HOSTS)).await;
-    let hosts = Vec::from_iter(nodes.iter().map(|node| {
+    let hosts = Vec::from_iter(nodes.iter().zip(stores.iter().cycle()).map(|(node, store)| {
         let counters = node.entities_with("counter", 0, async |_: &mut u64, (): (), _: &mut _| {});
-        counters.shards(16).persist_in(&store).start().unwrap()
+        counters.shards(16).persist_in(store).start().unwrap()
     }));
     until("the rebalance", || hosts.iter().all(|host| !host.shards().is_empty())).await;
     run("CREATE TABLE renewals (was_expired boolean); \
@@ -83,15 +86,15 @@ async fn few_of_many_hosts_keep_the_lease_of_a_kind_alive() {
          CREATE TRIGGER record AFTER UPDATE ON tellwire.leases FOR EACH ROW \
          WHEN (OLD.name = 'tellwire/entities/counter') EXECUTE FUNCTION record()");
 
-    // The hosts that keep the lease alive leave, and the next ones take their place.
+    // The lease depends on no particular host.
     for node in nodes.drain(..2) {
         node.shutdown(LONG).await;
     }
     run("DELETE FROM renewals");
     let started = Instant::now();
-    sleep(Duration::from_secs(16)).await;
+    sleep(Duration::from_secs(10)).await;
     let renewals: u64 = run("SELECT count(*) FROM renewals").parse().unwrap();
-    assert!((8..4 * started.elapsed().as_secs()).contains(&renewals), "{renewals} renewals");
+    assert!((2..started.elapsed().as_secs()).contains(&renewals), "{renewals} renewals");
     assert_eq!(run("SELECT count(*) FROM renewals WHERE was_expired"), "0");
 }
 

@@ -34,6 +34,7 @@ use crate::node::core::Core;
 use crate::service::entity::ids::STORE_CHECK_PATH;
 use crate::service::entity::runtime::EntityRuntime;
 use crate::sharding::pdu::EntityAnswer;
+use crate::store::top_up::TopUp;
 
 /// The background checks of one host.
 pub(crate) struct Monitor {
@@ -71,10 +72,9 @@ impl Monitor {
         });
     }
 
-    /// Renews the lease periodically. All hosts renew in the name of their cluster, so the lease
-    /// survives the loss of any one host, and each host notices another holder.
+    /// Tops up the lease periodically. All hosts do so in the name of their cluster, so the lease
+    /// lasts while any one host reaches the database, and each host notices another holder.
     async fn renew_lease(&self, held: &mut Option<HeldLease>) {
-        let name = format!("tellwire/entities/{}", self.kind.name);
         let mut changes = self.kind.router.changes.subscribe();
         let mut renew_at = Instant::now();
         let mut is_owner = false;
@@ -84,34 +84,34 @@ impl Monitor {
                 () = sleep_until(renew_at) => {}
             }
             let local = self.core.local();
-            let (is_member, (rank, hosts)) = {
+            let (is_member, is_last_host) = {
                 let routes = self.kind.router.routes.read();
-                (routes.host(local.address()).is_some(), routes.rank(local.address()))
+                (routes.host(local.address()).is_some(), !routes.has_other_hosts(local.address()))
             };
-            let is_last_host = hosts == 1;
             let Some(cluster) = self.cluster.state().cluster().filter(|_| is_member) else {
-                renew_at = Instant::now() + CHECK_INTERVAL;
+                renew_at = self.core.tasks.next_tick(CHECK_INTERVAL);
                 continue;
             };
             if let Some(held) = held {
                 held.is_last_host = is_last_host;
             }
-            let interval = renewal_interval(rank, hosts);
-            renew_at = renew_at.min(self.core.tasks.next_tick(interval));
             if Instant::now() < renew_at && self.kind.lease_status() != LeaseStatus::Unknown {
                 continue;
             }
             renew_at = self.core.tasks.next_tick(CHECK_INTERVAL);
-            let holder = Holder::shared(&self.lease, &name, &self.holder_name(cluster));
+            let request = TopUp {
+                name: format!("tellwire/entities/{}", self.kind.name),
+                holder: self.holder_name(cluster),
+                duration: LEASE_DURATION,
+                min_remaining: MIN_REMAINING,
+            };
+            let holder = Holder::shared(&self.lease, &request.name, &request.holder);
             // Without an answer, keep the current lease status. The data stays safe even if the
             // lease expires.
-            let Some(status) = self.take_leases(&holder, &mut is_owner).await else {
+            let Some(status) = self.take_leases(&holder, request, &mut is_owner).await else {
                 renew_at = self.core.tasks.next_tick(RETRY_INTERVAL);
                 continue;
             };
-            if status == LeaseStatus::Held && interval > CHECK_INTERVAL {
-                renew_at = self.core.tasks.next_tick(interval);
-            }
             *held = (status == LeaseStatus::Held).then_some(HeldLease { holder, is_last_host });
             self.kind.set_lease_status(&self.core, &local, status);
         }
@@ -130,10 +130,15 @@ impl Monitor {
 
     /// Takes the kind's lease and, unless `is_owner` is set, the kind's ownership. The lease comes
     /// first, because a running cluster of an earlier release has recorded no ownership.
-    async fn take_leases(&self, holder: &Holder, is_owner: &mut bool) -> Option<LeaseStatus> {
+    async fn take_leases(
+        &self,
+        holder: &Holder,
+        request: TopUp,
+        is_owner: &mut bool,
+    ) -> Option<LeaseStatus> {
         if self.kind.lease_status() == LeaseStatus::OtherSystem && !self.take_ownership().await? {
             return Some(LeaseStatus::OtherSystem);
-        } else if take(holder, LEASE_DURATION).await?.is_err() {
+        } else if matches!(self.top_up(holder, request).await?, Taken::Others { .. }) {
             return Some(LeaseStatus::HeldByOther);
         }
         *is_owner = *is_owner || self.take_ownership().await?;
@@ -143,13 +148,25 @@ impl Monitor {
         Some(if *is_owner { LeaseStatus::Held } else { LeaseStatus::OtherSystem })
     }
 
+    /// Takes or renews the kind's lease. Returns `None` if the database has not answered.
+    async fn top_up(&self, holder: &Holder, request: TopUp) -> Option<Taken> {
+        let deadline = Instant::now() + CHECK_TIMEOUT;
+        // Messages wait for the first answer, so that request does not wait for other kinds.
+        if self.kind.lease_status() == LeaseStatus::Unknown {
+            return holder.acquire_for_until(LEASE_DURATION, deadline).await.ok();
+        }
+        let attempt = self.runtime.store()?.store().top_up_lease(request);
+        holder.acquire_with(attempt, LEASE_DURATION, deadline).await.ok()
+    }
+
     /// Returns whether the kind belongs to this system, and reports another owner.
     async fn take_ownership(&self) -> Option<bool> {
         let name = format!("tellwire/systems/{}", self.kind.name);
         let system = self.core.address().system();
         let subject = Subject::entities(&self.kind.name);
         let holder = Holder::shared(&self.lease, &name, system);
-        let Err(owner) = take(&holder, OWNERSHIP_DURATION).await? else {
+        let taken = holder.acquire_for_until(OWNERSHIP_DURATION, Instant::now() + CHECK_TIMEOUT);
+        let Taken::Others { holder: owner } = taken.await.ok()? else {
             self.core.diagnostics().clear(Code::EntityOtherSystem, subject);
             return Some(true);
         };
@@ -224,39 +241,20 @@ impl Monitor {
     }
 }
 
-/// Returns the time between the renewals of the host with this rank among `hosts`. Each renewal
-/// changes a row, so only the first hosts keep the lease alive, and the others renew less often the
-/// more they are.
-fn renewal_interval(rank: usize, hosts: usize) -> Duration {
-    let factor = if rank < KEEPERS { 1 } else { (hosts / OTHERS_PER_INTERVAL).max(1) };
-    (CHECK_INTERVAL * u32::try_from(factor).unwrap_or(u32::MAX)).min(MAX_RENEWAL_INTERVAL)
-}
-
-/// Returns the other holder as the error, or `None` if the database has not answered.
-async fn take(holder: &Holder, time: Duration) -> Option<Result<(), String>> {
-    match holder.acquire_for_until(time, Instant::now() + CHECK_TIMEOUT).await.ok()? {
-        Taken::Yours { .. } => Some(Ok(())),
-        Taken::Others { holder } => Some(Err(holder)),
-    }
-}
-
 /// Returns whether this node can currently read and write the states of a kind.
 pub(crate) async fn reaches_store(runtime: &EntityRuntime) -> bool {
     let Some(store) = runtime.store() else { return false };
     store.probe().await.is_ok()
 }
 
-/// The time between two renewals of the lease, and between two checks of the store.
+/// The time between two top-ups of the lease, and between two checks of the store.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// The number of hosts that renew the lease at every [`CHECK_INTERVAL`].
-const KEEPERS: usize = 2;
-/// The approximate number of other hosts that renew the lease in a [`CHECK_INTERVAL`].
-const OTHERS_PER_INTERVAL: usize = 3;
-/// The longest time until a host notices that another cluster has the lease.
-const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 /// The lease duration. The duration is short, because a cluster that restarts after a crash of all
 /// its hosts waits this long.
 const LEASE_DURATION: Duration = Duration::from_secs(6);
+/// A top-up writes only if less of the lease remains, so all hosts together write at most once in
+/// 1.5 s. The value exceeds what remains after a [`CHECK_INTERVAL`], so a lone host always writes.
+const MIN_REMAINING: Duration = Duration::from_millis(4_500);
 /// A century.
 const OWNERSHIP_DURATION: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 /// The timeout for a renewal or for another host's check.

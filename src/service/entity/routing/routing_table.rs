@@ -223,13 +223,6 @@ impl RoutingTable {
         self.other_hosts(local).next().is_some()
     }
 
-    /// Returns this node's rank by address among the hosts that continue to run the kind, and the
-    /// number of those hosts. This node always counts.
-    pub(crate) fn rank(&self, local: &Address) -> (usize, usize) {
-        let earlier = self.other_hosts(local).filter(|host| host.route.node.address() < local);
-        (earlier.count(), self.other_hosts(local).count() + 1)
-    }
-
     fn other_hosts(&self, local: &Address) -> impl Iterator<Item = &Host> {
         self.hosts
             .values()
