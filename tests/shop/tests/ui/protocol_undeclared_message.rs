@@ -1,5 +1,3 @@
-use tellwire::prelude::*;
-
 tellwire::protocol! {
     Stock, trait StockActor {
         add: u32 => u32,
