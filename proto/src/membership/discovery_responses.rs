@@ -51,6 +51,8 @@ struct KnownSummary {
     updated_at: Instant,
     /// When a member of the cluster last answered.
     answered_at: Option<Instant>,
+    /// Whether the summary's speaker has left, so that any later summary is more recent.
+    is_outdated: bool,
 }
 
 impl DiscoveryResponses {
@@ -125,8 +127,16 @@ impl DiscoveryResponses {
         let has_capacity = self.summaries.len() < MAX_SUMMARIES || known.is_some();
         let answered_at = known.and_then(|known| known.answered_at);
         if has_capacity && !self.is_smaller_side(now, &summary) {
-            let entry = KnownSummary { summary, received_at: now, updated_at: now, answered_at };
+            let (received_at, updated_at, is_outdated) = (now, now, false);
+            let entry = KnownSummary { summary, received_at, updated_at, answered_at, is_outdated };
             self.summaries.insert(entry.summary.cluster, entry);
+        }
+    }
+
+    /// Records that a node has ended gracefully.
+    pub(super) fn handle_goodbye(&mut self, node: &UniqueAddress) {
+        for (_, known) in self.summaries.iter_mut() {
+            known.is_outdated |= known.summary.speaker == *node;
         }
     }
 
@@ -137,7 +147,7 @@ impl DiscoveryResponses {
     /// be gone. A summary whose speaker is a known contact describes the same side, from which the
     /// previous speaker has left.
     fn is_smaller_side(&self, now: Instant, summary: &ClusterSummary) -> bool {
-        let known = self.summaries.get(&summary.cluster);
+        let known = self.summaries.get(&summary.cluster).filter(|known| !known.is_outdated);
         let known =
             known.filter(|known| now < known.updated_at + self.ttl).map(|known| &known.summary);
         known.is_some_and(|known| {

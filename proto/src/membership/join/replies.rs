@@ -140,6 +140,15 @@ impl Joiner {
         }
     }
 
+    /// Records that a node has ended gracefully.
+    pub(in crate::membership) fn handle_goodbye(&mut self, now: Instant, node: &UniqueAddress) {
+        self.answers_mut().handle_goodbye(node);
+        if self.pending_join().is_some_and(|(member, _)| member == node) {
+            // The member will never answer, so ask the others without waiting for the timeout.
+            self.handle_nack(now, node);
+        }
+    }
+
     /// Returns whether another joining node has different settings from this node.
     pub(in crate::membership) fn has_incompatible_peer(&self) -> bool {
         !self.incompatible.is_empty()

@@ -53,9 +53,8 @@ impl Membership {
     /// the others. The last member then marks them `Exiting`, which was their status before they
     /// stopped.
     pub fn handle_goodbye(&mut self, now: Instant, node: &UniqueAddress) {
-        if self.joiner.pending_join().is_some_and(|(member, _)| member == node) {
-            // The member will never answer, so ask the others without waiting for the timeout.
-            self.joiner.handle_nack(now, node);
+        self.joiner.handle_goodbye(now, node);
+        if self.phase == Phase::Joining {
             self.settle(now);
         }
         self.possibly_running.remove(node);
