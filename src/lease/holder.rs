@@ -57,19 +57,12 @@ impl Holder {
         ttl: Duration,
         deadline: Instant,
     ) -> Result<Taken, LeaseError> {
-        let backend = &self.client.backend;
-        let attempt = backend.take_unless_expired(&self.name, &self.holder, ttl);
-        match self.request(deadline, attempt).await? {
-            Attempt::Expired { .. } if self.client.has_steady_contact() => {
-                self.request(deadline, backend.take(&self.name, &self.holder, ttl)).await
-            }
-            attempt => Ok(attempt.into()),
-        }
+        let attempt = self.client.backend.take_unless_expired(&self.name, &self.holder, ttl);
+        self.acquire_with(attempt, ttl, deadline).await
     }
 
     /// Like [`acquire_for_until`](Self::acquire_for_until), but sends `attempt` in place of
     /// `take_unless_expired`.
-    #[cfg(feature = "entities")]
     pub(crate) async fn acquire_with(
         &self,
         attempt: impl Future<Output = Result<Attempt, LeaseError>>,
