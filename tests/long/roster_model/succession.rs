@@ -1,5 +1,7 @@
-//! Model checking of succession. A cluster loses a member, which then contends for the cluster's
-//! lease, while members restart and anybody loses or regains the backend in every possible order.
+//! Model checking of succession. A lost member, or a seed that was never a member, contends for the
+//! cluster's lease, while members restart and anybody loses or regains the backend in any order.
+//! An operator may dismiss the seed while it is not running. The seed then starts only by asking
+//! the members for admission, because a dismissal promises that it does not run out of their reach.
 //!
 //! The cluster has an old seat, which relays, and a young seat. A tick stands for 5 s: the lease
 //! lasts three ticks, work relies on it for two, and a contender waits for two. Within a tick, a
@@ -18,6 +20,9 @@ fn every_rule_of_succession_is_needed() {
         (Rule::WorkStopsBeforeExpiry, EXCLUSIVITY),
         (Rule::LossesAreShared, EXCLUSIVITY),
         (Rule::JoinerAssumesLosses, EXCLUSIVITY),
+        (Rule::AbsentSeedIsMissed, EXCLUSIVITY),
+        (Rule::RequestEndsDismissal, EXCLUSIVITY),
+        (Rule::DismissalsAreInherited, INDEPENDENCE),
         (Rule::SucceededClusterEnds, EXCLUSIVITY),
         (Rule::ContenderWaits, PRECEDENCE),
         (Rule::YoungSeatRelays, LIVENESS),
@@ -35,6 +40,9 @@ enum Rule {
     WorkStopsBeforeExpiry,
     LossesAreShared,
     JoinerAssumesLosses,
+    AbsentSeedIsMissed,
+    RequestEndsDismissal,
+    DismissalsAreInherited,
     SucceededClusterEnds,
     ContenderWaits,
     YoungSeatRelays,
@@ -48,7 +56,8 @@ struct Succession {
 struct State {
     /// The old seat and the young seat.
     seats: [Seat; 2],
-    /// The link of the third member, once that member is lost.
+    third: Third,
+    /// The link of the third node, once that node runs outside the cluster.
     contender: Option<Link>,
     is_held_by_successor: bool,
     /// The ticks until the lease expires.
@@ -58,6 +67,17 @@ struct State {
     was_displaced: bool,
 }
 
+/// What the third node is to the cluster.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+enum Third {
+    /// A member that is no seed, and may have been lost.
+    #[default]
+    Member,
+    /// A seed that was never a member.
+    Seed,
+    DismissedSeed,
+}
+
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 struct Seat {
     link: Link,
@@ -65,6 +85,7 @@ struct Seat {
     relies: u8,
     /// Whether the cluster misses a member, or `None` until a joiner has been told.
     knows_loss: Option<bool>,
+    knows_dismissal: bool,
 }
 
 /// A process's connection to the backend.
@@ -79,6 +100,8 @@ struct Link {
 enum Step {
     Tick,
     LoseMember,
+    StartSeed,
+    DismissSeed,
     Contend,
     ToggleContenderLink,
     ToggleLink(usize),
@@ -93,12 +116,14 @@ impl Model for Succession {
 
     fn init_states(&self) -> Vec<State> {
         let link = Link { up_for: Some(0), has_asked: true };
-        let seat = Seat { link, relies: RELIED_ON, knows_loss: Some(false) };
-        vec![State { seats: [seat; 2], lease: LEASE, ..State::default() }]
+        let seat = Seat { link, relies: RELIED_ON, knows_loss: Some(false), ..Seat::default() };
+        let with = |third| State { seats: [seat; 2], third, lease: LEASE, ..State::default() };
+        vec![with(Third::Member), with(Third::Seed)]
     }
 
     fn actions(&self, _: &State, steps: &mut Vec<Step>) {
         steps.extend([Step::Tick, Step::LoseMember, Step::Contend, Step::ToggleContenderLink]);
+        steps.extend([Step::StartSeed, Step::DismissSeed]);
         for kind in [Step::ToggleLink, Step::Renew, Step::Restart, Step::LearnLosses] {
             steps.extend([0, 1].map(kind));
         }
@@ -121,6 +146,10 @@ impl Model for Succession {
                 let member_is_connected = state.seats.iter().any(|seat| is_connected(seat.link));
                 !member_is_connected || state.is_held_by_successor || model.cluster_serves(state)
             }),
+            Property::always(INDEPENDENCE, |model: &Self, state: &State| {
+                let is_informed = state.seats.iter().all(|seat| seat.knows_loss.is_some());
+                state.third != Third::DismissedSeed || !is_informed || model.cluster_serves(state)
+            }),
         ]
     }
 }
@@ -131,8 +160,11 @@ impl Succession {
     }
 
     fn cluster_serves(&self, state: &State) -> bool {
-        let may_be_succeeded =
-            |seat: &Seat| seat.knows_loss.unwrap_or(self.has(Rule::JoinerAssumesLosses));
+        let counts_seed = state.third != Third::Member && self.has(Rule::AbsentSeedIsMissed);
+        let may_be_succeeded = |seat: &Seat| {
+            seat.knows_loss.unwrap_or(self.has(Rule::JoinerAssumesLosses))
+                || (counts_seed && !seat.knows_dismissal)
+        };
         let [old, young] = &state.seats;
         let old_grants = old.relies > 0 || !may_be_succeeded(old);
         let young_grants = young.relies > 0 && self.has(Rule::YoungSeatRelays);
@@ -144,10 +176,25 @@ impl Succession {
         match step {
             Step::Tick => state.tick()?,
             Step::LoseMember => {
-                state.contender.is_none().then_some(())?;
+                (state.third == Third::Member && state.contender.is_none()).then_some(())?;
                 state.contender = Some(Link::default());
                 for seat in &mut state.seats {
                     seat.knows_loss = Some(true);
+                }
+            }
+            Step::StartSeed => {
+                (state.third != Third::Member && state.contender.is_none()).then_some(())?;
+                (state.third, state.contender) = (Third::Seed, Some(Link::default()));
+                // The request is recorded as a loss too, but that is forgotten after an hour.
+                for seat in &mut state.seats {
+                    seat.knows_dismissal &= !self.has(Rule::RequestEndsDismissal);
+                }
+            }
+            Step::DismissSeed => {
+                (state.third == Third::Seed && state.contender.is_none()).then_some(())?;
+                state.third = Third::DismissedSeed;
+                for seat in &mut state.seats {
+                    seat.knows_dismissal = true;
                 }
             }
             Step::Contend => self.contend(state)?,
@@ -158,11 +205,15 @@ impl Succession {
                 let link = state.seats[seat].link;
                 let link = Link { up_for: link.up_for.map(|_| 0), has_asked: false };
                 let knows_loss = (!self.has(Rule::LossesAreShared)).then_some(false);
-                state.seats[seat] = Seat { link, relies: 0, knows_loss };
+                state.seats[seat] = Seat { link, knows_loss, ..Seat::default() };
             }
             Step::LearnLosses(seat) => {
-                let told = state.seats[1 - seat].knows_loss?;
-                state.seats[seat].knows_loss.get_or_insert(told);
+                let teller = state.seats[1 - seat];
+                let seat = &mut state.seats[seat];
+                seat.knows_loss.is_none().then_some(())?;
+                seat.knows_loss = Some(teller.knows_loss?);
+                seat.knows_dismissal |=
+                    teller.knows_dismissal && self.has(Rule::DismissalsAreInherited);
             }
         }
         Some(())
@@ -224,6 +275,7 @@ impl Link {
 const EXCLUSIVITY: &str = "a cluster that has a successor never serves";
 const PRECEDENCE: &str = "a member that reconnects in time keeps the lease";
 const LIVENESS: &str = "a cluster that reaches the backend serves, unless it has a successor";
+const INDEPENDENCE: &str = "a cluster that has dismissed its absent seed needs no backend";
 const LEASE: u8 = 3;
 const RELIED_ON: u8 = 2;
 const GRACE: u8 = 2;
