@@ -47,6 +47,9 @@ pub enum LossPdu {
     },
     /// An operator has declared that no process runs at this address.
     Dismiss(Address),
+    /// The seeds that have left gracefully or were dismissed, in answer to `Request`. A release
+    /// that misses no seeds cannot decode this message, and drops it.
+    Excused(Vec<Address>),
 }
 
 impl SuccessionPdu {
@@ -79,9 +82,10 @@ mod tests {
             is_complete: true,
         };
         let tie = SuccessionPdu::BreakTie { request: 7, name: "n".into(), holder: "h".into() };
-        let cases: [(_, &[u8]); 4] = [
+        let cases: [(_, &[u8]); 5] = [
             (SuccessionPdu::Losses(LossPdu::Request), &[0, 0]),
             (SuccessionPdu::Losses(report), &[0, 1, 0, 9, 0, 1]),
+            (SuccessionPdu::Losses(LossPdu::Excused(Vec::new())), &[0, 3, 0]),
             (tie, &[1, 7, 1, b'n', 1, b'h']),
             (SuccessionPdu::TieResult { request: 7, is_won: Some(true) }, &[2, 7, 1, 1]),
         ];

@@ -4,6 +4,7 @@
 //! polled after a later activation has started.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
+mod absent_seeds;
 mod crashes;
 mod exclusive;
 mod healing;

@@ -12,16 +12,16 @@ use super::workload::Target;
 use super::{Cluster, SECOND};
 
 impl Cluster {
-    async fn serves(&self, node: usize) -> bool {
+    pub(super) async fn serves(&self, node: usize) -> bool {
         Target::Singleton.try_ask(&self.node(node), SECOND).await.is_some()
     }
 
-    async fn missed(&self, node: usize) -> Vec<Address> {
+    pub(super) async fn missed(&self, node: usize) -> Vec<Address> {
         self.node(node).cluster().explain().await.unwrap().missed
     }
 }
 
-fn set_away(connections: &[Leases], is_away: bool) {
+pub(super) fn set_away(connections: &[Leases], is_away: bool) {
     for connection in connections {
         connection.set_away(is_away);
     }

@@ -156,7 +156,9 @@ impl Membership {
                 let member = member.clone();
                 let previous = member.status();
                 self.record_removed_seed(member.node().address());
-                if !matches!(previous, MemberStatus::Leaving | MemberStatus::Exiting) {
+                if matches!(previous, MemberStatus::Leaving | MemberStatus::Exiting) {
+                    self.excuse_seed(member.node().address());
+                } else {
                     self.record_loss(now, member.node().address());
                 }
                 if previous == MemberStatus::Down {

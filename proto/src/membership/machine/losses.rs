@@ -3,6 +3,8 @@
 //! Every member sees the removals during its own membership. A new member asks the others for the
 //! earlier losses, and assumes that there are some until it has an answer. A loss that only some
 //! members can have seen, such as a joiner that has not arrived, is reported to all.
+//!
+//! The cluster also misses its [absent seeds](super::absent_seeds).
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -10,10 +12,12 @@ use std::time::{Duration, Instant};
 use litemap::LiteMap;
 
 use super::Membership;
+use super::absent_seeds::MAX_EXCUSED;
 use crate::address::{Address, UniqueAddress};
 use crate::membership::gossip::MAX_MEMBERS;
 use crate::membership::member::{Member, MemberStatus};
 use crate::membership::pdu::{Admission, SharedSettings};
+use crate::membership::rejoin_state::RejoinState;
 use crate::membership::succession_pdu::LossPdu;
 
 /// What a member knows about the nodes that its cluster misses.
@@ -46,13 +50,17 @@ impl Membership {
         }
         match pdu {
             LossPdu::Request => {
+                let excused: Vec<_> = self.absent_seeds.excused().cloned().collect();
+                if !excused.is_empty() {
+                    self.losses.send(from.address(), LossPdu::Excused(excused));
+                }
                 let report = self.losses.report(now);
                 self.losses.send(from.address(), report);
             }
             LossPdu::Report { listed, unlisted, is_complete } => {
                 let until = |remaining: Duration| now + remaining.min(LOSS_MEMORY);
                 for (address, remaining) in listed.iter().take(MAX_REPORTED) {
-                    self.losses.record(address, until(*remaining), None);
+                    self.miss(address, until(*remaining), None);
                 }
                 if !unlisted.is_zero() {
                     self.losses.record_unlisted(until(unlisted));
@@ -60,15 +68,27 @@ impl Membership {
                 self.losses.unknown_until.take_if(|_| is_complete);
                 self.forget_returned_members();
             }
-            LossPdu::Dismiss(address) => drop(self.losses.by_address.remove(&address)),
+            LossPdu::Dismiss(address) => self.dismiss(&address),
+            LossPdu::Excused(addresses) => {
+                for address in addresses.iter().take(MAX_EXCUSED) {
+                    // The sender may not know yet that the seed has returned.
+                    if !self.losses.by_address.contains_key(address) {
+                        self.excuse_seed(address);
+                    }
+                }
+                self.update_absent_seeds();
+            }
         }
     }
 
     /// Makes all members forget a missed address. Returns whether the address was missed.
     pub fn handle_dismiss(&mut self, address: &Address) -> bool {
         let is_absent = self.is_member() && self.gossip.members_at(address).next().is_none();
-        let was_missed = is_absent && self.losses.by_address.remove(address).is_some();
+        let is_missed_seed = self.absent_seeds.missed().any(|seed| seed.address == *address);
+        let was_missed =
+            is_absent && (is_missed_seed || self.losses.by_address.contains_key(address));
         if was_missed {
+            self.dismiss(address);
             self.send_to_all_members(&LossPdu::Dismiss(address.clone()));
         }
         was_missed
@@ -95,6 +115,7 @@ impl Membership {
             return;
         }
         self.losses.next_exchange = Some(now + self.settings.gossip_interval);
+        self.review_absent_seeds(now);
         if self.losses.has_unknown(now) {
             let members: Vec<_> = self.sharing_members().cloned().collect();
             if let Some(member) = self.rng.choice(members) {
@@ -114,14 +135,15 @@ impl Membership {
     pub(super) fn record_former_members(&mut self, now: Instant) {
         let former =
             self.joiner.rejoin_state().filter(|former| Some(former.cluster()) != self.cluster);
-        for address in former.into_iter().flat_map(|former| former.former()) {
-            self.losses.record(address, now + LOSS_MEMORY, Some(now + REPORT_DELAY));
+        let former: Vec<_> = former.into_iter().flat_map(RejoinState::former).cloned().collect();
+        for address in &former {
+            self.miss(address, now + LOSS_MEMORY, Some(now + REPORT_DELAY));
         }
     }
 
     /// Records a member that was removed without having left.
     pub(super) fn record_loss(&mut self, now: Instant, address: &Address) {
-        self.losses.record(address, now + LOSS_MEMORY, None);
+        self.miss(address, now + LOSS_MEMORY, None);
     }
 
     /// Records a node that is looking for a cluster. Until it has joined, it can form one just as a
@@ -134,7 +156,7 @@ impl Membership {
     ) {
         let is_new = !self.gossip.contains(joiner) && !self.gossip.has_tombstone(joiner);
         if is_new && settings.check(&self.shared_settings) == Admission::Granted {
-            self.losses.record(joiner.address(), now + LOSS_MEMORY, Some(now + REPORT_DELAY));
+            self.miss(joiner.address(), now + LOSS_MEMORY, Some(now + REPORT_DELAY));
         }
     }
 
@@ -144,6 +166,7 @@ impl Membership {
         self.losses.by_address.retain(|address, _| {
             gossip.members_at(address).all(|member| member.status() == MemberStatus::Down)
         });
+        self.update_absent_seeds();
     }
 
     /// Returns the addresses whose loss makes the cluster's work depend on the backend.
@@ -152,13 +175,29 @@ impl Membership {
         if !is_reported || self.settings.failover.exclusive {
             return Vec::new();
         }
-        let missed = self.losses.by_address.iter().filter(|(_, loss)| now < loss.counts_until);
-        missed.map(|(address, _)| address.clone()).collect()
+        let lost = self.losses.by_address.iter().filter(|(_, loss)| now < loss.counts_until);
+        let mut missed: Vec<_> = lost.map(|(address, _)| address.clone()).collect();
+        for seed in self.absent_seeds.missed() {
+            if !seed.addresses().any(|address| missed.contains(address)) {
+                missed.push(seed.address.clone());
+            }
+        }
+        missed
     }
 
     /// A cluster that is formed by its lease alone always depends on that lease.
-    fn tracks_losses(&self) -> bool {
+    pub(super) fn tracks_losses(&self) -> bool {
         self.downing.has_lease() && self.profile.shares_losses() && !self.succession.is_decisive
+    }
+
+    fn miss(&mut self, address: &Address, counts_until: Instant, report_at: Option<Instant>) {
+        self.losses.record(address, counts_until, report_at);
+        self.revoke_excuse(address);
+    }
+
+    fn dismiss(&mut self, address: &Address) {
+        self.losses.by_address.remove(address);
+        self.excuse_seed(address);
     }
 
     fn sharing_members(&self) -> impl Iterator<Item = &UniqueAddress> {

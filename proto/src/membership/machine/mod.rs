@@ -34,6 +34,7 @@
 //! | `rejoin` | Rejoining as a new incarnation |
 //! | `succession` | Forming a cluster once the previous cluster's lease has expired |
 //! | `losses` | Tracking the nodes that could form a successor |
+//! | `absent_seeds` | Tracking the seeds that could form a successor |
 //! | `cluster_merge` | Merging two clusters |
 //! | `other_clusters` | Tracking other clusters |
 //! | `events` | Deriving events for subscribers |
@@ -55,6 +56,7 @@
 //! 4. If this node has stopped, or the peer was removed or belongs to another cluster, the reply
 //!    states only this fact, at most once per gossip round.
 
+mod absent_seeds;
 mod authorization;
 mod bootstrap;
 mod cluster_merge;
@@ -244,6 +246,7 @@ pub struct Membership {
     pending_formation: Option<joining::PendingFormation>,
     succession: succession::Succession,
     losses: losses::Losses,
+    absent_seeds: absent_seeds::AbsentSeeds,
     /// The addresses of lost members, which are probed for other clusters.
     lost_addresses: VecDeque<Address>,
     /// The seeds that are or were in the same cluster as this node.
@@ -339,6 +342,7 @@ impl Membership {
             pending_formation: None,
             succession: succession::Succession::default(),
             losses: losses::Losses::default(),
+            absent_seeds: absent_seeds::AbsentSeeds::default(),
             lost_addresses: VecDeque::new(),
             member_seeds: BTreeSet::new(),
             notice_times: LiteMap::new(),

@@ -151,6 +151,7 @@ impl Membership {
         self.member_seeds = std::mem::take(&mut ended.member_seeds);
         self.events.push_back(ClusterEvent::Renewed { previous, own });
         self.joiner.inherit_seeds(ended.joiner);
+        self.absent_seeds = ended.absent_seeds.for_next_incarnation();
         (self.former_centres, self.former_leavers) = (centres, leavers);
         self.start_rejoin(now, cluster, former, ended.merge_target);
         self.former_downs = downs;

@@ -44,6 +44,7 @@ impl Membership {
             && self.profile.supports_succession()
             && (!self.reported.unreachable.is_empty()
                 || self.gossip.members().any(|member| member.status() == MemberStatus::Down)
+                || self.absent_seeds.missed().next().is_some()
                 || self.losses.count_at(renewed_at))
     }
 

@@ -29,6 +29,7 @@ impl Gossiper {
             ClusterCommand::Seeds(found) => {
                 let now = self.wake();
                 self.machine.handle_seeds(now, found.nodes, found.aliases);
+                self.machine.handle_listed_seeds(found.listed);
                 // The resolved seeds may be nodes that this node cannot dial.
                 self.handle_refused_handshake();
             }
