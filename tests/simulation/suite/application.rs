@@ -13,7 +13,7 @@ use tellwire::node::{Actor, Context};
 use tellwire::testkit::World;
 use tellwire::testkit::simulation::BoxError;
 use tellwire::time::Schedule;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::ledger::{Instance, Ledger};
 use super::probes::{self, Target};
@@ -86,6 +86,7 @@ pub(super) struct Host {
     node: tellwire::node::WeakNode,
     /// Whether no earlier process has run at this address.
     is_first_start: bool,
+    started_at: Instant,
     pub(super) ledger: Arc<Ledger>,
 }
 
@@ -171,7 +172,8 @@ impl Host {
         let ledger = world.shared::<Ledger>();
         let is_first_start =
             world.host().is_some_and(|host| !ledger.entries().hosts.contains(&host));
-        Self { world: world.clone(), node: node.downgrade(), is_first_start, ledger }
+        let started_at = Instant::now();
+        Self { world: world.clone(), node: node.downgrade(), is_first_start, started_at, ledger }
     }
 
     pub(super) fn factory<E>(
@@ -202,10 +204,10 @@ impl Host {
     fn report_poll(&self, name: String, token: u64) {
         let instance = Instance { host: self.world.host().unwrap(), token };
         let cluster = self.cluster();
-        let is_new = |cluster: &_| !self.ledger.entries().formed_by_stranger.contains_key(cluster);
+        let is_new = |cluster: &_| !self.ledger.entries().unnoticed_until.contains_key(cluster);
         if let Some(cluster) = cluster.filter(is_new) {
-            let is_stranger = self.is_stranger();
-            self.ledger.entries().formed_by_stranger.insert(cluster, is_stranger);
+            let until = self.is_stranger().then(|| self.started_at + DISCOVERY_TIME);
+            self.ledger.entries().unnoticed_until.insert(cluster, until);
         }
         self.ledger.add_poll(name, cluster, instance);
     }
@@ -399,3 +401,6 @@ const SLOW_HANDLER_TIME: Duration = Duration::from_millis(300);
 const BUSY_TIME: Duration = Duration::from_secs(12);
 /// How long two clusters may overlap after the database has lost a lease.
 const LAPSE_TIME: Duration = Duration::from_secs(10);
+/// The time in which members notice a new seed and suspend their work: `join.probe_interval`, and a
+/// margin for the grants that are still valid.
+const DISCOVERY_TIME: Duration = Duration::from_secs(13);
