@@ -74,6 +74,8 @@ const SERVICES: &[ServicePlan] = &[
     journal::SYNC_SERVICE,
     #[cfg(feature = "store")]
     journal::NAMED_SERVICE,
+    #[cfg(feature = "postgres")]
+    database::KEY_SERVICE,
 ];
 
 impl NodeBuilder {

@@ -15,6 +15,17 @@ pub(crate) trait Directory: Send + Sync + 'static {
     async fn remove(&self, key: Vec<u8>) -> Result<(), StoreError>;
     /// Returns entries of a system: members first, and otherwise in the order of their addresses.
     async fn select(&self, system: &str, filter: Filter) -> Result<Vec<Entry>, StoreError>;
+    /// Returns up to [`MAX_LISTED`] entries of the reader's system in the order of their keys, or
+    /// `None` if the listing still has the given `version`. A client sees no other clients.
+    ///
+    /// Also renews the existing entries of the clients with the keys `clients`.
+    #[cfg(feature = "postgres")]
+    async fn list(
+        &self,
+        reader: &Entry,
+        version: Vec<u8>,
+        clients: Vec<Vec<u8>>,
+    ) -> Result<Option<Listing>, StoreError>;
     /// Returns the systems that have [running](Filter::Running) nodes, in order.
     async fn systems(&self) -> Result<Vec<String>, StoreError>;
     /// Deletes the entries of a system that were not renewed for [`STALE_AFTER`], except those with
@@ -36,6 +47,15 @@ pub(crate) struct Entry {
     pub(crate) is_client: bool,
 }
 
+/// The result of [`Directory::list`].
+#[cfg(feature = "postgres")]
+#[derive(Debug)]
+pub(crate) struct Listing {
+    /// A hash of the keys, which is never empty.
+    pub(crate) version: Vec<u8>,
+    pub(crate) entries: Vec<Entry>,
+}
+
 #[derive(Debug, Clone)]
 pub(crate) enum Filter {
     /// Up to [`MAX_RUNNING`] nodes that have renewed within [`RUNNING_FOR`], without clients.
@@ -50,4 +70,7 @@ pub(crate) enum Filter {
 pub(crate) const RUNNING_FOR: Duration = Duration::from_secs(15);
 /// The limit on seeds.
 pub(crate) const MAX_RUNNING: usize = 64;
+/// The limit on a listing, which is several times the limit on peers.
+#[cfg(feature = "postgres")]
+pub(crate) const MAX_LISTED: usize = 262_144;
 pub(crate) const STALE_AFTER: Duration = Duration::from_secs(10 * 60);

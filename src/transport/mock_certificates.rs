@@ -28,7 +28,14 @@ pub(crate) fn client_certificate() -> PeerCertificate {
     let names = Vec::new();
     let may_be = MayBe::Anybody;
     let subject = String::new();
-    PeerCertificate { names, may_be, is_client_only: true, subject, revalidate: Box::new(|| None) }
+    PeerCertificate {
+        names,
+        may_be,
+        is_client_only: true,
+        is_revocable: false,
+        subject,
+        revalidate: Box::new(|| None),
+    }
 }
 
 impl MockCertificates {

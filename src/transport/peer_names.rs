@@ -20,6 +20,8 @@ pub(crate) struct PeerCertificate {
     pub(crate) may_be: MayBe,
     /// Whether the certificate is valid only for a client, and not for a node that accepts links.
     pub(crate) is_client_only: bool,
+    /// Whether open links are revalidated even without `association.max_link_age`.
+    pub(crate) is_revocable: bool,
     /// The certificate's subject. The subject never grants access.
     pub(crate) subject: String,
     pub(crate) revalidate: Revalidate,
@@ -47,6 +49,7 @@ impl PeerNames {
             names,
             may_be,
             is_client_only,
+            is_revocable: false,
             subject,
             revalidate: Box::new(|| None),
         });
@@ -75,6 +78,11 @@ impl PeerNames {
     /// Returns whether the peer has presented a client-only certificate.
     pub(crate) fn is_client_only(&self) -> bool {
         self.0.get().is_some_and(|certificate| certificate.is_client_only)
+    }
+
+    /// Returns whether the peer has presented a key that can be revoked at any time.
+    pub(crate) fn is_revocable(&self) -> bool {
+        self.0.get().is_some_and(|certificate| certificate.is_revocable)
     }
 
     /// Returns the reason why the peer's certificate would now be rejected, or `None` if the
@@ -216,6 +224,7 @@ mod tests {
                 names,
                 may_be,
                 is_client_only,
+                is_revocable: false,
                 subject,
                 revalidate: Box::new(|| None),
             });

@@ -1,6 +1,6 @@
 //! Link expiry: closes links because of their age or because a certificate has changed.
 //!
-//! A node closes a link in three cases. The first two apply only if `association.max_link_age` is
+//! A node closes a link in four cases. The first two apply only if `association.max_link_age` is
 //! set.
 //!
 //! 1. **The link has reached its maximum age.** Links between listening nodes are closed at that
@@ -14,6 +14,7 @@
 //! 3. **This node's client certificate has been replaced with a node certificate.** A peer that has
 //!    presented a client certificate is excluded from the cluster for as long as the link exists
 //!    (see `peer/client_certificate.rs`). The node therefore re-establishes its links.
+//! 4. **The peer's key has been revoked** in the database. The link is dropped within seconds.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -153,6 +154,26 @@ pub(super) async fn watch_peer_certificate(context: &LinkContext) {
     report(context, Input::Lost { link: context.link, error, is_fault: false }).await;
 }
 
+/// Drops the link once the peer's key has been revoked.
+pub(super) async fn watch_peer_key(context: &LinkContext) {
+    let Some(names) = &context.peer_names else { return };
+    let interval =
+        if context.peer.address.is_nowhere() { CLIENT_KEY_INTERVAL } else { POLL_INTERVAL };
+    // A dialled link may start before the peer has been authenticated.
+    while names.is_revocable() || !names.is_authenticated() {
+        if has_ended_within(interval, context).await {
+            return;
+        }
+        if let Some(fault) = names.is_revocable().then(|| names.revalidate()).flatten() {
+            tracing::warn!(peer = %context.peer.address, "closing a link whose key was revoked");
+            let reason = format!("the key of the peer {fault}");
+            let error = LinkError::new(LinkErrorKind::Authentication, reason);
+            report(context, Input::Lost { link: context.link, error, is_fault: false }).await;
+            return;
+        }
+    }
+}
+
 /// Closes the link gracefully once this node, which presented a client certificate to the peer, has
 /// a node certificate.
 ///
@@ -207,6 +228,8 @@ const PHASE_DIVISOR: u32 = 4;
 const MAX_OVERDUE_BATCHES: u8 = 8;
 /// The interval at which a node checks its own certificate and the certificates of other nodes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval at which a node checks the key of a client.
+const CLIENT_KEY_INTERVAL: Duration = Duration::from_secs(5);
 /// The maximum time for which pending asks delay the reconnection of a node that has become
 /// eligible for membership.
 const ASK_GRACE_PERIOD: Duration = Duration::from_secs(10);
@@ -359,6 +382,26 @@ mod tests {
         for link in server.associations() {
             assert!(link.state != AssociationState::Up || link.activations > 1, "{link:?}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn link_with_revoked_key_closes_without_max_age() {
+        let net = InProcessNetwork::new();
+        let revoked_at = now() + MINUTE;
+        let key = move || {
+            let revalidate = Box::new(move || (now() >= revoked_at).then(String::new));
+            Some(PeerCertificate { revalidate, is_revocable: true, ..client_certificate() })
+        };
+        let server = Node::builder("Test").listen("mem://server:1");
+        let server = server.transport(MockCertificates::new(&net, key)).start().await.unwrap();
+        server.spawn("/user/echo", async |(): (), cx: &mut Context| cx.reply(&())).unwrap();
+        let client = Node::builder("Test").client().transport(net).start().await.unwrap();
+        let echo = client.resolve(server.path("/user/echo").unwrap()).unwrap();
+        assert_eq!(echo.ask::<(), ()>(&(), MINUTE).await, Ok(()));
+        let mut events = server.events();
+        tokio::time::sleep(MINUTE / 2).await;
+        next_down_reason(&mut events).await;
+        assert!((revoked_at..=revoked_at + 2 * CLIENT_KEY_INTERVAL).contains(&now()));
     }
 
     #[tokio::test(start_paused = true)]

@@ -158,6 +158,7 @@ impl LinkHandle {
         let watching = async move {
             tokio::join!(
                 expiry::watch_peer_certificate(&context),
+                expiry::watch_peer_key(&context),
                 expiry::watch_own_certificate(&context)
             );
         };

@@ -1,43 +1,57 @@
 //! The owners of the keys that peers present, as the directory names them.
 //!
-//! A known key stays valid while its row exists, its process is a member, or the database is
-//! unreachable. Otherwise, a refused liveness probe would evict a healthy member. For the same
-//! reason, a node learns the keys of all members before it has links to them.
+//! Each process keeps a copy of the directory's keys, so that it can open links during an outage.
+//! It looks up a key that is newer than the copy, and asks the linked members if the database does
+//! not answer. A key is revoked once its row has been absent from several answers in a row. A
+//! running process restores its row sooner, and an outage restarts the count.
+
+mod batches;
+mod table;
+#[cfg(all(test, feature = "testkit"))]
+mod tests;
+mod vouching;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, oneshot};
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::address::Address;
-use crate::deterministic::{HashMap, HashSet, watch};
+use self::batches::Batches;
+use self::table::{KeyTable, Owner};
+pub(in crate::service) use self::vouching::SERVICE;
+use self::vouching::{LinkedMembers, MAX_QUERY_KEYS, Members, Verdict};
+use crate::deterministic::{HashSet, watch};
 use crate::hash::fnv1a;
-use crate::lease::{REQUEST_TIMEOUT, RETRY_INTERVAL};
+use crate::lease::{RENEW_INTERVAL, REQUEST_TIMEOUT, RETRY_INTERVAL};
+use crate::node::Node;
 use crate::node::cluster::ClusterView;
-use crate::store::directory::{Directory, Filter};
+use crate::store::directory::{Directory, Entry, Filter, MAX_LISTED};
 use crate::transport::tls::raw_keys::KeyOwners;
 use crate::transport::{LinkError, LinkErrorKind, MayBe, PeerCertificate};
 
 pub(super) struct KnownKeys {
     directory: Arc<dyn Directory>,
     system: String,
-    owners: Mutex<HashMap<Vec<u8>, Owner>>,
-    /// The unknown keys that links are waiting for.
-    wanted: Mutex<Vec<(Vec<u8>, LookupReply)>>,
-    has_wanted: Notify,
+    table: Mutex<KeyTable>,
+    /// Lookups in the database, which return the keys that have rows.
+    database_lookups: Batches<Result<KeySet, String>>,
+    /// Queries to the members, which return the keys that were accepted or found absent.
+    member_lookups: Batches<KeySet>,
+    /// Limits the queries of peers that wait for the database.
+    peer_lookups: Arc<Semaphore>,
 }
 
-type LookupReply = oneshot::Sender<Result<(), String>>;
+type Key = Vec<u8>;
+type KeySet = Arc<HashSet<Key>>;
 
-#[derive(Clone)]
-struct Owner {
-    address: Address,
-    is_client: bool,
-    /// The time at which the key was last presented, or else learned.
-    used_at: Instant,
+/// The keys in the latest listing of the directory.
+#[derive(Default)]
+struct LastListing {
+    version: Vec<u8>,
+    keys: HashSet<Key>,
 }
 
 impl KnownKeys {
@@ -45,36 +59,77 @@ impl KnownKeys {
         Self {
             directory,
             system: system.to_owned(),
-            owners: Mutex::default(),
-            wanted: Mutex::default(),
-            has_wanted: Notify::new(),
+            table: Mutex::default(),
+            database_lookups: Batches::new(usize::MAX),
+            member_lookups: Batches::new(MAX_QUERY_KEYS),
+            peer_lookups: Arc::new(Semaphore::new(MAX_PEER_LOOKUPS)),
         }
     }
 
-    /// Runs the queries of this node.
-    pub(super) async fn run(self: Arc<Self>, view: watch::Receiver<ClusterView>) {
-        tokio::join!(self.look_up_wanted(), self.learn_members(view.clone()), self.forget(view));
+    /// Starts the queries of `node`, whose row is `own`.
+    pub(super) fn start(self: Arc<Self>, node: &Node, own: Entry) {
+        let core = node.core();
+        let view = node.cluster().view();
+        let members = LinkedMembers::new(node);
+        core.slots.insert(Arc::clone(&self));
+        core.tasks.spawn(async move {
+            tokio::join!(biased; self.run(&own, &members), self.learn_members(view));
+        });
     }
 
-    /// Looks up all unknown keys together, so that strangers cannot load the database.
-    async fn look_up_wanted(&self) {
-        loop {
-            self.has_wanted.notified().await;
-            let next = Instant::now() + LOOKUP_INTERVAL;
-            let (keys, waiting): (Vec<_>, Vec<_>) = self.wanted.lock().drain(..).unzip();
-            if keys.is_empty() {
-                continue;
-            }
-            let result = self.learn(Filter::Keys(keys)).await.map(drop);
-            for sender in waiting {
-                // The link may have been closed.
-                drop(sender.send(result.clone()));
+    async fn run(&self, own: &Entry, members: &dyn Members) {
+        tokio::join!(biased;
+            self.keep_current(own, members),
+            self.database_lookups.run(|keys| self.learn(Filter::Keys(keys))),
+            self.member_lookups.run(|keys| self.learn_from(members, keys)),
+        );
+    }
+
+    /// Periodically learns the new keys, and revokes the keys whose rows stay absent.
+    async fn keep_current(&self, own: &Entry, members: &dyn Members) {
+        let mut listing = LastListing::default();
+        for round in (0..ROUNDS_PER_CLIENT_RENEWAL).cycle() {
+            let next = Instant::now() + RENEW_INTERVAL;
+            let clients = if round == 0 { self.table.lock().clients_in_use() } else { Vec::new() };
+            let is_current = self.update(&mut listing, own, clients).await;
+            self.table.lock().is_current = is_current;
+            if is_current {
+                self.table.lock().count_absences(|key| !listing.keys.contains(key));
+            } else {
+                let absent = self.absent_according_to(members).await;
+                self.table.lock().count_absences(|key| absent.contains(key));
             }
             sleep_until(next).await;
         }
     }
 
-    /// Looks up the key of each new member.
+    /// Lists the directory. Returns whether a key that `listing` lacks counts as absent.
+    async fn update(&self, listing: &mut LastListing, own: &Entry, clients: Vec<Key>) -> bool {
+        let request = self.directory.list(own, listing.version.clone(), clients);
+        let Ok(Ok(changed)) = timeout(REQUEST_TIMEOUT, request).await else { return false };
+        if let Some(changed) = changed {
+            *listing = LastListing { version: changed.version, keys: self.add(changed.entries) };
+        }
+        // While this process cannot restore its own row, the others may be unable to as well.
+        listing.keys.contains(&own.key) && listing.keys.len() < MAX_LISTED
+    }
+
+    /// Returns the keys of open links that a member has found absent from the database.
+    async fn absent_according_to(&self, members: &dyn Members) -> HashSet<Key> {
+        let in_use = self.table.lock().in_use();
+        let mut absent = HashSet::default();
+        for keys in in_use.chunks(MAX_QUERY_KEYS) {
+            let verdicts = members.ask(keys).await;
+            if !verdicts.iter().any(Verdict::is_from_database) {
+                break;
+            }
+            let found = keys.iter().zip(verdicts).filter(|(_, found)| *found == Verdict::Absent);
+            absent.extend(found.map(|(key, _)| key.clone()));
+        }
+        absent
+    }
+
+    /// Looks up the key of each new member at once, because an outage may precede the next listing.
     async fn learn_members(&self, mut view: watch::Receiver<ClusterView>) {
         let mut learned = HashSet::default();
         loop {
@@ -96,86 +151,91 @@ impl KnownKeys {
         }
     }
 
-    /// Periodically forgets the keys that have no row and belong to no member.
-    async fn forget(&self, view: watch::Receiver<ClusterView>) {
-        loop {
-            sleep(RECHECK_INTERVAL).await;
-            let doubtful = self.keys_of_non_members(&view);
-            if doubtful.is_empty() {
-                continue;
-            }
-            let Ok(listed) = self.learn(Filter::Keys(doubtful.iter().cloned().collect())).await
-            else {
-                continue;
-            };
-            let still_doubtful = self.keys_of_non_members(&view);
-            self.owners.lock().retain(|key, _| {
-                listed.contains(key) || !doubtful.contains(key) || !still_doubtful.contains(key)
-            });
-        }
-    }
-
-    /// Of several keys for a member's address, only the latest belongs to the member.
-    fn keys_of_non_members(&self, view: &watch::Receiver<ClusterView>) -> HashSet<Vec<u8>> {
-        let state = view.borrow().state.clone();
-        let members = state.members().iter().map(|member| (member.node().address(), None));
-        let mut latest: HashMap<_, _> = members.collect();
-        let owners = self.owners.lock();
-        for (key, owner) in owners.iter().filter(|(_, owner)| !owner.is_client) {
-            if let Some(latest) = latest.get_mut(&owner.address) {
-                *latest = Some((owner.used_at, key)).max(*latest);
-            }
-        }
-        let of_members: HashSet<_> = latest.into_values().flatten().map(|(_, key)| key).collect();
-        owners.keys().filter(|key| !of_members.contains(key)).cloned().collect()
-    }
-
     /// Reads rows, and returns their keys.
-    async fn learn(&self, filter: Filter) -> Result<HashSet<Vec<u8>>, String> {
+    async fn learn(&self, filter: Filter) -> Result<KeySet, String> {
         let entries = timeout(REQUEST_TIMEOUT, self.directory.select(&self.system, filter)).await;
         let entries = entries.map_err(|_| NO_ANSWER)?.map_err(|error| error.to_string())?;
-        let mut owners = self.owners.lock();
-        for entry in &entries {
-            let Ok(address) = entry.address.parse() else { continue };
-            if owners.len() < MAX_KEYS && !owners.contains_key(&entry.key) {
-                let owner = Owner { address, is_client: entry.is_client, used_at: Instant::now() };
-                owners.insert(entry.key.clone(), owner);
-            }
-        }
-        Ok(entries.into_iter().map(|entry| entry.key).collect())
+        Ok(Arc::new(self.add(entries)))
     }
 
-    /// Waits for a successful lookup of the key. A link that failed at once during an outage would
-    /// look like that of a dead process.
-    async fn look_up(&self, key: &[u8]) -> Result<(), String> {
-        let deadline = Instant::now() + LOOKUP_TIMEOUT;
+    /// Accepts the keys of rows, and returns these keys.
+    fn add(&self, entries: Vec<Entry>) -> HashSet<Key> {
+        let mut table = self.table.lock();
+        let mut keys = HashSet::default();
+        for Entry { key, address, is_client, .. } in entries {
+            table.insert(&key, Owner { address, is_client });
+            keys.insert(key);
+        }
+        keys
+    }
+
+    /// Accepts the keys for which the members vouch. Returns the keys that need no further lookup.
+    async fn learn_from(&self, members: &dyn Members, keys: Vec<Key>) -> KeySet {
+        let verdicts = members.ask(&keys).await;
+        let mut table = self.table.lock();
+        let mut decided = HashSet::default();
+        for (key, verdict) in keys.into_iter().zip(verdicts) {
+            match verdict {
+                Verdict::Unknown => continue,
+                Verdict::Remembered(owner) | Verdict::Listed(owner) => table.insert(&key, owner),
+                Verdict::Absent => {}
+            }
+            decided.insert(key);
+        }
+        Arc::new(decided)
+    }
+
+    /// Answers a peer's query from the table and the database. Never asks other members.
+    async fn judge(&self, keys: &[Key]) -> Vec<Verdict> {
+        let doubtful = self.table.lock().doubtful(keys);
+        let mut listed = None;
+        if !doubtful.is_empty() {
+            let lookup = timeout(PEER_LOOKUP_TIMEOUT, self.database_lookups.ask(doubtful.clone()));
+            listed = lookup.await.ok().flatten().and_then(Result::ok);
+        }
+        let is_absent = |key: &Key| {
+            doubtful.contains(key) && listed.as_ref().is_some_and(|all| !all.contains(key))
+        };
+        let table = self.table.lock();
+        let verdict = |key| {
+            if table.is_current && is_absent(key) { Verdict::Absent } else { table.verdict(key) }
+        };
+        keys.iter().map(verdict).collect()
+    }
+
+    /// Waits until the database or a member has answered for the key. A link that failed at once
+    /// during an outage would look like that of a dead process.
+    async fn look_up(&self, key: &Key) -> Result<(), String> {
         let mut failure = NO_ANSWER.to_owned();
-        while Instant::now() < deadline {
-            let (sender, receiver) = oneshot::channel();
-            {
-                let mut wanted = self.wanted.lock();
-                wanted.retain(|(_, sender)| !sender.is_closed());
-                if wanted.len() >= MAX_WANTED {
-                    return Err("too many links are waiting for a lookup".to_owned());
+        let has_failed = Notify::new();
+        let in_database = async {
+            loop {
+                match self.database_lookups.ask(vec![key.clone()]).await {
+                    Some(Ok(_)) => return,
+                    Some(Err(error)) => failure = error,
+                    None => "too many links are waiting for a lookup".clone_into(&mut failure),
                 }
-                wanted.push((key.to_vec(), sender));
+                has_failed.notify_one();
+                sleep(RETRY_INTERVAL).await;
             }
-            self.has_wanted.notify_one();
-            match timeout_at(deadline, receiver).await {
-                Ok(Ok(Ok(()))) => return Ok(()),
-                Ok(Ok(Err(error))) => failure = error,
-                Ok(Err(_)) | Err(_) => {}
+        };
+        let among_members = async {
+            drop(timeout(DATABASE_HEAD_START, has_failed.notified()).await);
+            let is_decided = |decided: KeySet| decided.contains(key);
+            while !self.member_lookups.ask(vec![key.clone()]).await.is_some_and(is_decided) {
+                sleep(MEMBER_RETRY_INTERVAL).await;
             }
-            sleep_until(deadline.min(Instant::now() + RETRY_INTERVAL)).await;
+        };
+        tokio::select! { biased;
+            () = in_database => return Ok(()),
+            () = among_members => return Ok(()),
+            () = sleep(LOOKUP_TIMEOUT) => {}
         }
         Err(failure)
     }
 
     fn present(&self, key: &[u8]) -> Option<Owner> {
-        let mut owners = self.owners.lock();
-        let owner = owners.get_mut(key)?;
-        owner.used_at = Instant::now();
-        Some(owner.clone())
+        self.table.lock().present(key).cloned()
     }
 }
 
@@ -186,11 +246,11 @@ impl KeyOwners for KnownKeys {
             self.look_up(&key).await.map_err(|error| {
                 LinkError::new(
                     LinkErrorKind::Other,
-                    format!("cannot look up the peer's key: {error}"),
+                    format!("cannot look up the peer's key, and no member knows it: {error}"),
                 )
             })?;
         }
-        let Some(Owner { address, is_client, .. }) = self.present(&key) else {
+        let Some(owner) = self.present(&key) else {
             let message = format!(
                 "the key of the peer is not listed for the system `{}` in this node's database",
                 self.system
@@ -198,13 +258,14 @@ impl KeyOwners for KnownKeys {
             return Err(LinkError::new(LinkErrorKind::Authentication, message));
         };
         Ok(PeerCertificate {
-            names: if is_client { Vec::new() } else { vec![address.host().to_owned()] },
+            names: Vec::from_iter(owner.host()),
             may_be: MayBe::Named,
-            is_client_only: is_client,
+            is_client_only: owner.is_client,
+            is_revocable: true,
             subject: format!("the key {:016x} in the database", fnv1a(key.iter().copied())),
             revalidate: Box::new(move || {
-                let is_known = self.owners.lock().contains_key(&key);
-                (!is_known).then(|| "is no longer listed in the database".to_owned())
+                let is_revoked = self.table.lock().present(&key).is_none();
+                is_revoked.then(|| "is no longer listed in the database".to_owned())
             }),
         })
     }
@@ -213,12 +274,15 @@ impl KeyOwners for KnownKeys {
 debug_by!(KnownKeys, |keys| system: keys.system);
 
 const NO_ANSWER: &str = "the database does not answer";
-/// The minimum time between the starts of two lookups of unknown keys.
-const LOOKUP_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a link waits for a lookup: longer than a liveness probe watches its connection, and
 /// shorter than the default timeout of a handshake.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(4);
-const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
-/// The limit on known keys, which is several times the limit on peers.
-const MAX_KEYS: usize = 262_144;
-const MAX_WANTED: usize = 4_096;
+/// How long a link waits for a silent database before the members are asked too.
+const DATABASE_HEAD_START: Duration = Duration::from_millis(500);
+const MEMBER_RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a peer's query waits for the database.
+const PEER_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_PEER_LOOKUPS: usize = 64;
+/// A member renews the rows of its clients once a minute, so that the leader does not delete the
+/// row of a client that has lost only the database.
+const ROUNDS_PER_CLIENT_RENEWAL: u8 = 12;

@@ -16,6 +16,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
+#[cfg(feature = "postgres")]
+pub(super) use self::keys::SERVICE as KEY_SERVICE;
 #[doc(hidden)]
 pub use self::location::{Location, Resolved};
 use self::registration::Registration;

@@ -68,7 +68,7 @@ impl Registration {
         directory.renew(entry.clone()).await?;
         #[cfg(feature = "postgres")]
         if let Some(keys) = self.known_keys {
-            core.tasks.spawn(keys.run(view.clone()));
+            keys.start(node, entry.clone());
         }
         let final_write = core.tasks.final_writes.token();
         let drivers = core.tasks.drivers.clone();
@@ -105,6 +105,10 @@ async fn keep_renewing(
         let result = timeout(REQUEST_TIMEOUT, directory.renew(entry.clone())).await;
         let is_renewed = matches!(result, Ok(Ok(())));
         renew_at = started_at + if is_renewed { RENEW_INTERVAL } else { RETRY_INTERVAL };
+        if !is_renewed {
+            // After a long outage, the rows of running processes are stale too.
+            clean_up_at = Instant::now() + 2 * CLEANUP_INTERVAL;
+        }
         let state = view.borrow().state.clone();
         if is_renewed && state.leader() == Some(state.own()) && clean_up_at <= started_at {
             clean_up_at = started_at + CLEANUP_INTERVAL;

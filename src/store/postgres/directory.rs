@@ -10,7 +10,9 @@ use tokio_postgres::Row;
 use super::PostgresBackend;
 use super::connection::link::Arg;
 use super::writer::closed_error;
-use crate::store::directory::{Directory, Entry, Filter, MAX_RUNNING, RUNNING_FOR, STALE_AFTER};
+use crate::store::directory::{
+    Directory, Entry, Filter, Listing, MAX_LISTED, MAX_RUNNING, RUNNING_FOR, STALE_AFTER,
+};
 use crate::store::{StoreError, recv_from_thread};
 
 #[async_trait]
@@ -51,6 +53,39 @@ impl Directory for Arc<PostgresBackend> {
             }
         };
         Ok(self.call_once(sql, args).await?.iter().map(parse_entry).collect())
+    }
+
+    async fn list(
+        &self,
+        reader: &Entry,
+        version: Vec<u8>,
+        clients: Vec<Vec<u8>>,
+    ) -> Result<Option<Listing>, StoreError> {
+        // An empty or unchanged listing yields one row, which has only the version.
+        let sql = format!(
+            "WITH kept AS (UPDATE tellwire.nodes SET renewed = clock_timestamp() WHERE key IN (\
+             SELECT key FROM tellwire.nodes WHERE system = $1 AND is_client AND key = ANY($5) \
+             FOR UPDATE SKIP LOCKED)), \
+             listed AS (SELECT {COLUMNS} FROM tellwire.nodes WHERE system = $1 \
+             AND (key = $2 OR NOT (is_client AND $3)) ORDER BY key LIMIT {MAX_LISTED}), \
+             digest AS (SELECT sha256(coalesce(string_agg(key, ''::bytea ORDER BY key), '')) \
+             AS version FROM listed) \
+             SELECT {COLUMNS}, version FROM digest LEFT JOIN listed ON version <> $4 ORDER BY key"
+        );
+        let args = vec![
+            Arg::text(reader.system.as_str()),
+            Arg::message(reader.key.clone()),
+            Arg::flag(reader.is_client),
+            Arg::message(version.clone()),
+            Arg::messages(clients),
+        ];
+        let rows = self.call_once(sql, args).await?;
+        let current = rows.first().map(|row| row.get::<_, Vec<u8>>(5));
+        let listed = rows.iter().filter(|row| row.get::<_, Option<&[u8]>>(0).is_some());
+        let entries = listed.map(parse_entry).collect();
+        Ok(current
+            .filter(|current| *current != version)
+            .map(|version| Listing { version, entries }))
     }
 
     async fn systems(&self) -> Result<Vec<String>, StoreError> {

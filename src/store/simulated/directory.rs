@@ -9,6 +9,8 @@ use tokio::time::Instant;
 use super::connection::Connection;
 use crate::store::StoreError;
 use crate::store::directory::{Directory, Entry, Filter, MAX_RUNNING, RUNNING_FOR, STALE_AFTER};
+#[cfg(feature = "postgres")]
+use crate::store::directory::{Listing, MAX_LISTED};
 
 /// The entries by key, each with the time of its renewal.
 pub(super) type DirectoryTable = BTreeMap<Vec<u8>, (Entry, Instant)>;
@@ -28,6 +30,17 @@ impl Directory for Connection {
 
     async fn select(&self, system: &str, filter: Filter) -> Result<Vec<Entry>, StoreError> {
         self.call_once(|server| select(&server.directory.lock(), system, &filter)).await
+    }
+
+    #[cfg(feature = "postgres")]
+    async fn list(
+        &self,
+        reader: &Entry,
+        version: Vec<u8>,
+        clients: Vec<Vec<u8>>,
+    ) -> Result<Option<Listing>, StoreError> {
+        let listing = self.call_once(|server| list(&mut server.directory.lock(), reader, &clients));
+        Ok(Some(listing.await?).filter(|listing| listing.version != version))
     }
 
     async fn systems(&self) -> Result<Vec<String>, StoreError> {
@@ -71,6 +84,22 @@ fn select(table: &DirectoryTable, system: &str, filter: &Filter) -> Vec<Entry> {
     entries.sort_by_key(|entry| (entry.cluster.is_none(), entry.address.clone()));
     entries.truncate(limit);
     entries
+}
+
+#[cfg(feature = "postgres")]
+fn list(table: &mut DirectoryTable, reader: &Entry, clients: &[Vec<u8>]) -> Listing {
+    let mut entries = Vec::new();
+    for (entry, renewed) in table.values_mut().filter(|(entry, _)| entry.system == reader.system) {
+        if entry.is_client && clients.contains(&entry.key) {
+            *renewed = Instant::now();
+        }
+        if entry.key == reader.key || !(entry.is_client && reader.is_client) {
+            entries.push(entry.clone());
+        }
+    }
+    entries.truncate(MAX_LISTED);
+    let hash = crate::hash::fnv1a(entries.iter().flat_map(|entry| entry.key.iter().copied()));
+    Listing { version: hash.to_be_bytes().to_vec(), entries }
 }
 
 fn is_running((entry, renewed): &(Entry, Instant)) -> bool {

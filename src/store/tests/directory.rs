@@ -35,6 +35,11 @@ async fn answers(store: &Store) -> Vec<(Vec<Entry>, Vec<String>)> {
         }
         // No two renewals may have the same time.
         tokio::time::sleep(Duration::from_millis(1)).await;
+        let listing = directory.list(&entry, Vec::new(), Vec::new()).await.unwrap().unwrap();
+        let repeated = directory.list(&entry, listing.version, vec![entry.key.clone()]).await;
+        assert!(repeated.unwrap().is_none());
+        answers.push((listing.entries, Vec::new()));
+        tokio::time::sleep(Duration::from_millis(1)).await;
         let keys = Filter::Keys(vec![entry.key, vec![0, 1], Vec::new()]);
         for filter in [Filter::Running, keys, Filter::Addresses(vec![entry.address])] {
             let entries = directory.select(system, filter).await.unwrap();

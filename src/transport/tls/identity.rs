@@ -212,7 +212,14 @@ impl Identity {
             *verified_with = if problem.is_none() { current } else { Weak::new() };
             problem
         });
-        peer.record(PeerCertificate { names, may_be, is_client_only, subject, revalidate });
+        peer.record(PeerCertificate {
+            names,
+            may_be,
+            is_client_only,
+            is_revocable: false,
+            subject,
+            revalidate,
+        });
     }
 
     /// Returns the reason why peers that trust the issuer would reject this node's certificate, if

@@ -5,6 +5,7 @@ mod entities;
 mod faults;
 mod followers;
 mod idle_cost;
+mod keys;
 mod libpq;
 mod pooler;
 mod processes;

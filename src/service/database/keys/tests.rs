@@ -1,0 +1,190 @@
+//! Keys during outages and after the deletion of rows.
+
+use super::vouching::{KeyQuery, KeyVerdicts, SERVICE_PATH};
+use super::*;
+use crate::codec::encode;
+use crate::node::RemoteRef;
+use crate::store::directory::STALE_AFTER;
+use crate::testkit::{DatabaseConnection, SimulatedDatabase};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// A process without links, whose row is written only when the test says so.
+struct Process {
+    keys: Arc<KnownKeys>,
+    connection: DatabaseConnection,
+    entry: Entry,
+}
+
+/// At most one member, which answers without a link.
+struct Neighbor(Option<Arc<KnownKeys>>);
+
+#[async_trait]
+impl Members for Neighbor {
+    async fn ask(&self, keys: &[Key]) -> Vec<Verdict> {
+        match &self.0 {
+            Some(member) => member.judge(keys).await,
+            None => vec![Verdict::Unknown; keys.len()],
+        }
+    }
+}
+
+impl Process {
+    /// Starts a process, which is a client if its name begins with `client`.
+    async fn start(database: &SimulatedDatabase, name: &str, neighbor: Option<&Self>) -> Self {
+        let connection = database.connect();
+        let directory = connection.store().session().directory().unwrap();
+        let entry = Entry {
+            key: name.into(),
+            system: "Shop".to_owned(),
+            address: format!("tls://Shop@{name}:1"),
+            cluster: None,
+            is_client: name.starts_with("client"),
+        };
+        let process = Self { keys: Arc::new(KnownKeys::new(directory, "Shop")), connection, entry };
+        process.renew().await;
+        let keys = Arc::clone(&process.keys);
+        let own = process.entry.clone();
+        let neighbor = Neighbor(neighbor.map(|member| Arc::clone(&member.keys)));
+        tokio::spawn(async move { keys.run(&own, &neighbor).await });
+        process
+    }
+
+    async fn renew(&self) {
+        self.keys.directory.renew(self.entry.clone()).await.unwrap();
+    }
+
+    async fn delete_row(&self) {
+        self.keys.directory.remove(self.entry.key.clone()).await.unwrap();
+    }
+
+    async fn identify(&self, peer: &Self) -> Result<PeerCertificate, LinkErrorKind> {
+        Arc::clone(&self.keys).identify(peer.entry.key.clone()).await.map_err(|error| error.kind())
+    }
+}
+
+/// Checks a key every second, as an open link does, and returns whether it stays valid.
+async fn stays_valid(link: &PeerCertificate, seconds: u64) -> bool {
+    for _ in 0..seconds {
+        sleep(SECOND).await;
+        if (link.revalidate)().is_some() {
+            return false;
+        }
+    }
+    true
+}
+
+#[tokio::test(start_paused = true)]
+async fn members_and_clients_know_each_other_before_an_outage() {
+    let database = SimulatedDatabase::new();
+    let early = Process::start(&database, "client-1", None).await;
+    sleep(SECOND).await;
+    let member = Process::start(&database, "ada", None).await;
+    sleep(SECOND).await;
+    let late = Process::start(&database, "client-2", None).await;
+    sleep(RENEW_INTERVAL).await;
+    for process in [&early, &member, &late] {
+        process.connection.cut();
+    }
+    sleep(600 * SECOND).await;
+    assert_eq!(early.identify(&member).await.unwrap().names, ["ada"]);
+    assert!(member.identify(&late).await.unwrap().is_client_only);
+}
+
+#[tokio::test(start_paused = true)]
+async fn key_is_revoked_once_its_row_stays_absent() {
+    let database = SimulatedDatabase::new();
+    let member = Process::start(&database, "ada", None).await;
+    for name in ["bob", "client"] {
+        let evicted = Process::start(&database, name, None).await;
+        let link = member.identify(&evicted).await.unwrap();
+        evicted.delete_row().await;
+        assert!(stays_valid(&link, 29).await);
+        assert!(!stays_valid(&link, 7).await);
+        assert_eq!(member.identify(&evicted).await.err(), Some(LinkErrorKind::Authentication));
+        evicted.renew().await;
+        assert!(member.identify(&evicted).await.is_ok());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn outages_and_wiped_tables_revoke_nothing() {
+    let database = SimulatedDatabase::new();
+    let member = Process::start(&database, "ada", None).await;
+    let peer = Process::start(&database, "bob", None).await;
+    let link = member.identify(&peer).await.unwrap();
+    peer.delete_row().await;
+    assert!(stays_valid(&link, 25).await);
+    member.connection.cut();
+    assert!(stays_valid(&link, 600).await);
+    member.connection.restore();
+    assert!(stays_valid(&link, 25).await, "an outage restarts the count");
+    member.delete_row().await;
+    assert!(stays_valid(&link, 600).await, "nobody can write to the table");
+    member.renew().await;
+    assert!(stays_valid(&link, 25).await);
+    peer.renew().await;
+    assert!(stays_valid(&link, 600).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn vouched_key_is_revoked_without_the_database() {
+    let database = SimulatedDatabase::new();
+    let voucher = Process::start(&database, "ada", None).await;
+    let member = Process::start(&database, "bob", Some(&voucher)).await;
+    member.connection.cut();
+    let client = Process::start(&database, "client", None).await;
+    let link = member.identify(&client).await.unwrap();
+    assert!(link.is_client_only && link.names.is_empty());
+    assert!(stays_valid(&link, 600).await);
+    client.delete_row().await;
+    assert!(!stays_valid(&link, 42).await);
+    assert_eq!(member.identify(&client).await.err(), Some(LinkErrorKind::Authentication));
+    voucher.connection.cut();
+    assert_eq!(member.identify(&client).await.err(), Some(LinkErrorKind::Other));
+}
+
+#[tokio::test(start_paused = true)]
+async fn linked_client_keeps_its_row_without_the_database() {
+    let database = SimulatedDatabase::new();
+    let member = Process::start(&database, "ada", None).await;
+    let linked = Process::start(&database, "client-1", None).await;
+    let dead = Process::start(&database, "client-2", None).await;
+    let link = member.identify(&linked).await.unwrap();
+    assert!(stays_valid(&link, 2 * STALE_AFTER.as_secs()).await);
+    member.renew().await;
+    member.keys.directory.remove_stale("Shop", Vec::new()).await.unwrap();
+    assert!(stays_valid(&link, 60).await);
+    assert_eq!(member.identify(&dead).await.err(), Some(LinkErrorKind::Authentication));
+}
+
+#[tokio::test]
+async fn only_members_vouch_and_oversized_queries_are_refused() {
+    let database = SimulatedDatabase::new();
+    let connection = database.connect();
+    let member = Node::builder("Shop").listen("127.0.0.1:0").start_in(connection.store());
+    let member = member.await.unwrap();
+    member.cluster().when_up().await.unwrap();
+    let client = Node::builder("Shop").client().start_in(connection.store()).await.unwrap();
+    while LinkedMembers::new(&client).vouchers() != [member.unique_address()] {
+        sleep(SECOND / 100).await;
+    }
+    assert!(LinkedMembers::new(&member).vouchers().is_empty());
+    let service = RemoteRef::to_service(client.core(), SERVICE_PATH, &member.address()).unwrap();
+    for (count, bytes, expected) in [(64, 44, 64), (65, 44, 0), (1, 65, 0)] {
+        let query = KeyQuery(vec![vec![0; bytes]; count]);
+        let verdicts = service.ask::<_, KeyVerdicts>(&query, 60 * SECOND).await.unwrap();
+        assert_eq!(verdicts.0.len(), expected);
+    }
+}
+
+#[test]
+fn wire_format_is_stable() {
+    let owner = Owner { address: "a".to_owned(), is_client: true };
+    let remembered = Verdict::Remembered(owner.clone());
+    let verdicts = vec![Verdict::Unknown, remembered, Verdict::Listed(owner), Verdict::Absent];
+    let mut bytes = Vec::new();
+    encode(&KeyQuery(vec![vec![7]]), &mut bytes).unwrap();
+    encode(&KeyVerdicts(verdicts), &mut bytes).unwrap();
+    assert_eq!(bytes, b"\x01\x01\x07\x04\0\x01\x01a\x01\x02\x01a\x01\x03");
+}
