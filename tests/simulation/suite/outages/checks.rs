@@ -37,8 +37,14 @@ pub(super) async fn run(world: &World) -> Result<(), BoxError> {
     check_independence(world, &ledger);
     let faults = world.scenario().faults();
     let is_lasting = faults.contains(Faults::LASTING_FAULTS);
-    world.endure(if is_lasting { LASTING_TIME } else { Duration::ZERO }).await;
-    check_liveness(world, &ledger).await;
+    let lasting_time = if is_lasting { LASTING_TIME } else { Duration::ZERO };
+    if Settings::of(world.seed()) == Settings::Database {
+        world.endure(Duration::ZERO).await;
+        check_recovery(world, &ledger, lasting_time).await;
+    } else {
+        world.endure(lasting_time).await;
+        check_liveness(world, &ledger, HEALING_TIME).await;
+    }
     if ledger.violations().is_empty() {
         tasks.shutdown().await;
         world.settle().await;
@@ -112,9 +118,28 @@ fn check_independence(world: &World, ledger: &Ledger) {
     }
 }
 
-/// Checks that all targets answer on some host that reaches the database.
-async fn check_liveness(world: &World, ledger: &Ledger) {
-    let deadline = Instant::now() + HEALING_TIME;
+/// Checks that no interruption exceeds the recovery time, for as long as the faults last.
+async fn check_recovery(world: &World, ledger: &Ledger, lasting_time: Duration) {
+    let end = Instant::now() + lasting_time;
+    let waits_as_stray = |explanation: String| explanation.contains("failover.stray_wait");
+    loop {
+        let mut limit = RECOVERY_TIME;
+        for node in world.hosts().into_iter().filter_map(|host| world.node(host)) {
+            if node.cluster().explain().await.is_ok_and(|it| waits_as_stray(it.to_string())) {
+                limit = RECOVERY_TIME + STRAY_WAIT;
+            }
+        }
+        check_liveness(world, ledger, limit).await;
+        if Instant::now() >= end || !ledger.violations().is_empty() {
+            return;
+        }
+        sleep(Duration::from_secs(10)).await;
+    }
+}
+
+/// Checks that all targets answer within `limit` on some host that reaches the database.
+async fn check_liveness(world: &World, ledger: &Ledger, limit: Duration) {
+    let deadline = Instant::now() + limit;
     let mut errors = Vec::new();
     while Instant::now() < deadline {
         sleep(Duration::from_secs(1)).await;
@@ -162,6 +187,10 @@ async fn check_new_work(world: &World, ledger: &Ledger) {
 
 const TRANSFERS: u64 = 60;
 const LASTING_TIME: Duration = Duration::from_secs(120);
+/// With a database URL, service resumes within this time on a host that reaches the database.
+const RECOVERY_TIME: Duration = Duration::from_secs(25);
+/// The additional wait of a process that has never reached the cluster.
+const STRAY_WAIT: Duration = Duration::from_secs(60);
 /// Members that reconnect within this time of an outsider keep their leases.
 const RECONNECT_TIME: Duration = Duration::from_secs(6);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
