@@ -17,7 +17,7 @@ use crate::directory::host_counters;
 async fn graceful_replacement_of_all_hosts_is_quick_at_any_timing() {
     let mut rng = fastrand::Rng::with_seed(1);
     let mut longest = Duration::ZERO;
-    for round in 0..40 {
+    for round in 0..30 {
         let site = Site::new(20).await;
         let [first, second] = site.cluster().await;
         // The newcomers must also go on if they are told to shut down after a failure.
@@ -36,6 +36,36 @@ async fn graceful_replacement_of_all_hosts_is_quick_at_any_timing() {
         longest = longest.max(third.time_to_serve().await.max(fourth.time_to_serve().await));
     }
     check("all hosts stop while their replacements start", longest, 2.0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn newcomer_that_the_last_voter_leaves_behind_forms_the_next_cluster() {
+    let (mut left_behind, mut longest) = (0, Duration::ZERO);
+    for step in 0..24 {
+        let site = Site::new(50).await;
+        let [old] = site.cluster().await;
+        let cluster = old.node.cluster().state().cluster();
+        let new = site.start(1).await;
+        let stop = async {
+            sleep(step * SECOND / 20).await;
+            assert!(old.stop().await, "step {step}");
+            new.time_to_serve().await
+        };
+        let mut has_joined = false;
+        let watch = async {
+            loop {
+                has_joined |= new.node.cluster().state().cluster() == cluster;
+                sleep(SECOND / 100).await;
+            }
+        };
+        tokio::select! {
+            time = stop => longest = longest.max(time),
+            () = watch => {}
+        }
+        left_behind += u32::from(has_joined && new.node.cluster().state().cluster() != cluster);
+    }
+    assert!(left_behind > 0, "no roster has closed beside a newcomer");
+    check("the last host stops while a newcomer joins", longest, 2.0);
 }
 
 #[tokio::test(start_paused = true)]

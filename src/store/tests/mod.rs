@@ -7,6 +7,7 @@
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 mod background;
+mod claims;
 mod collections;
 mod directory;
 mod entities;

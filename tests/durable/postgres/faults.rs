@@ -133,6 +133,24 @@ async fn silently_disconnected_writer_does_not_block_others() {
 }
 
 #[tokio::test]
+async fn lease_requests_do_not_wait_for_a_hanging_connection() {
+    let Some(server) = server() else { return };
+    let relay = Relay::start(server.socket(), &server.database().unwrap()).await;
+    let store = tellwire::store::Store::connect(relay.url()).await.unwrap();
+    let renew = async move || tellwire::lease::Lease::take(&store.leases(), "a", "b", LONG).await;
+    renew().await.unwrap();
+    relay.hang_open_connections();
+    let later = async {
+        let second = std::time::Duration::from_secs(1);
+        while !matches!(tokio::time::timeout(second, renew()).await, Ok(Ok(_))) {}
+    };
+    tokio::select! { biased;
+        first = renew() => panic!("no later request has overtaken the first: {first:?}"),
+        () = later => {}
+    }
+}
+
+#[tokio::test]
 async fn locked_journal_does_not_block_other_journals() {
     let Some(server) = server() else { return };
     let url = server.database().unwrap();

@@ -40,6 +40,8 @@ struct Shared {
     /// The number of bytes forwarded from the server.
     bytes_from_server: AtomicUsize,
     is_closed: AtomicBool,
+    /// The number of calls of [`Relay::hang_open_connections`].
+    hangs: AtomicUsize,
     /// Whether throughput is limited to 200 kB/s in both directions.
     is_slow: AtomicBool,
     /// The call delayed by `Fault::Delayed`, and its server connection.
@@ -100,6 +102,11 @@ impl Relay {
         self.shared.is_closed.store(is_closed, Ordering::Relaxed);
     }
 
+    /// Makes the open connections ignore all further requests. New connections work.
+    pub(crate) fn hang_open_connections(&self) {
+        self.shared.hangs.fetch_add(1, Ordering::Relaxed);
+    }
+
     pub(crate) fn slow_down(&self) {
         self.shared.is_slow.store(true, Ordering::Relaxed);
     }
@@ -113,10 +120,14 @@ async fn forward(mut client: TcpStream, mut server: UnixStream, shared: Arc<Shar
     let mut request = vec![0; 1 << 16];
     let mut response = vec![0; 1 << 16];
     let mut fault = None;
+    let hangs = shared.hangs.load(Ordering::Relaxed);
     loop {
         tokio::select! {
             read = client.read(&mut request) => {
                 let Ok(count @ 1..) = read else { return };
+                if shared.hangs.load(Ordering::Relaxed) != hangs {
+                    continue;
+                }
                 let request = &request[..count];
                 if request.windows(22).any(|part| part == b"SELECT tellwire.write_") {
                     fault = shared.next_fault.lock().unwrap().take();

@@ -1,0 +1,71 @@
+//! The claims on watched leases.
+
+use std::time::Duration;
+
+use crate::lease::claims::{Claim, LeaseRow};
+use crate::lease::{Lease, TTL};
+use crate::store::Store;
+use crate::testkit::{Postgres, SimulatedDatabase};
+
+#[tokio::test]
+async fn claims_agree_with_postgres() {
+    check_answers(&SimulatedDatabase::new().connect().store()).await;
+    let Some(server) = Postgres::start().unwrap() else { return };
+    check_answers(&Store::connect(&server.database().unwrap()).await.unwrap()).await;
+}
+
+async fn check_answers(store: &Store) {
+    let leases = store.leases();
+    let renew = async |holder| claim(store, [(Some(holder), None), (None, None)], HOUR).await;
+    let take = async |row: &LeaseRow| {
+        claim(store, [(Some(ADA), Some(row)), (None, None)], Duration::ZERO).await
+    };
+    let unused = LeaseRow::default();
+    assert_eq!(renew(ADA).await, [unused.clone(), unused.clone()], "a renewal takes nothing");
+
+    let [taken, _] = take(&unused).await;
+    assert_eq!(taken.holder.as_deref(), Some(ADA));
+    let [renewed, _] = renew(ADA).await;
+    assert!(renewed.token == taken.token && renewed.version != taken.version);
+    assert!(renewed.remaining > HOUR / 2);
+    let both = [(Some("bob"), Some(&renewed)), (Some("bob"), Some(&unused))];
+    let [held, second] = claim(store, both, HOUR).await;
+    assert_eq!(held.version, renewed.version, "the lease has not expired");
+    assert_eq!(second, unused, "a refused claim ends the request");
+
+    // A short renewal keeps the 15 s of an earlier release, and still changes the version.
+    let [short, _] = take(&unused).await;
+    assert!(short.version != renewed.version);
+    assert!(!short.remaining.is_zero() && short.remaining < 2 * TTL, "{short:?}");
+
+    leases.give_back(NAMES[0], ADA).await.unwrap();
+    let [released, _] = renew(ADA).await;
+    assert_eq!((&released.holder, released.remaining), (&None, Duration::ZERO));
+    leases.take(NAMES[0], "bob", Duration::ZERO).await.unwrap();
+    tokio::time::sleep(Duration::from_millis(2)).await;
+    let [expired, _] = take(&released).await;
+    assert_eq!(expired.holder.as_deref(), Some("bob"), "the watched version is outdated");
+    let both = [(Some(ADA), Some(&expired)), (Some("roster"), Some(&unused))];
+    let [first, second] = claim(store, both, HOUR).await;
+    assert!(first.holder.as_deref() == Some(ADA) && first.token > expired.token);
+    assert_eq!(second.holder.as_deref(), Some("roster"));
+}
+
+/// Claims both leases, each with an optional holder and an optional watched state.
+async fn claim(
+    store: &Store,
+    requests: [(Option<&str>, Option<&LeaseRow>); 2],
+    duration: Duration,
+) -> [LeaseRow; 2] {
+    let claims = [0, 1].map(|index| Claim {
+        name: NAMES[index].to_owned(),
+        holder: requests[index].0.map(str::to_owned),
+        replaces: requests[index].1.map(|row| row.version.clone()),
+    });
+    store.session().claims().unwrap().claim(claims, duration).await.unwrap()
+}
+
+/// Names that need escaping.
+const NAMES: [&str; 2] = ["cluster/a\\b", "roster/a\\b"];
+const ADA: &str = "a\\da";
+const HOUR: Duration = Duration::from_secs(3_600);
