@@ -95,9 +95,12 @@ impl SeedDiscovery {
             parts,
         };
         discovery.query_source();
-        // The membership has started with this list, so there is no need to report the list.
+        // The membership has started with this list, so there is no need to report the list,
+        // except to show that it may change.
         discovery.rebuild_list();
-        discovery.reported = discovery.resolver.resolved();
+        if discovery.parts.file.is_none() {
+            discovery.reported = discovery.resolver.resolved();
+        }
         discovery
     }
 

@@ -34,6 +34,12 @@ impl Membership {
         self.update_absent_seeds();
     }
 
+    /// Returns whether absent seeds count, and come from lookups whose results may change.
+    #[must_use]
+    pub fn has_changing_seeds(&self) -> bool {
+        self.misses_seeds() && self.absent_seeds.resolved.is_some()
+    }
+
     /// Determines the absent seeds, and ends the excuses of the addresses that lead to a member.
     pub(super) fn update_absent_seeds(&mut self) {
         if !self.misses_seeds() {

@@ -7,6 +7,7 @@ mod handle;
 mod members;
 mod position;
 mod requests;
+mod seed_age;
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -18,6 +19,7 @@ pub(crate) use self::handle::FailoverHandle;
 use self::members::MemberFeed;
 pub(crate) use self::position::Position;
 use self::requests::Outcome;
+use self::seed_age::SeedAge;
 use super::ClusterView;
 use super::directory_status::DirectoryStatus;
 use super::succession::SuccessionHandle;
@@ -62,6 +64,7 @@ pub(crate) struct FailoverDriver {
     /// The reason for the lack of a lease that is currently reported.
     reported_lapse: Option<&'static str>,
     cluster_lease: Option<ClusterLease>,
+    seed_age: SeedAge,
     /// In exclusive mode, the ID of the latest roster that this node has followed.
     anchored: Option<u64>,
     has_left_last: bool,
@@ -110,6 +113,7 @@ impl FailoverDriver {
             lease_needed_since: now(),
             reported_lapse: None,
             cluster_lease: None,
+            seed_age: SeedAge::new(now()),
             anchored: None,
             has_left_last: false,
             has_database,
@@ -126,6 +130,12 @@ impl FailoverDriver {
     /// The membership is only read. The reference is exclusive because the type is not `Sync`.
     pub(crate) async fn run(&mut self, membership: &mut Membership) {
         loop {
+            let interval = membership.settings().join.probe_interval;
+            let is_outdated =
+                self.seed_age.is_outdated(now(), interval) && membership.has_changing_seeds();
+            if let Some(lease) = self.cluster_lease.filter(|_| is_outdated) {
+                self.set_cluster_lease(Some(ClusterLease { is_needed: true, ..lease }));
+            }
             let has_messages = self.step(membership);
             let standing = self.machine.standing(now());
             let has_news =
