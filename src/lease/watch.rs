@@ -5,7 +5,8 @@
 //! next renewal is overdue. A holder that reaches the database therefore keeps its lease.
 //!
 //! The watch outlasts the holder's reliance on its last renewal, so safety does not depend on the
-//! database's clock. Only an earlier release, which relies on a renewal for longer, needs the expiry.
+//! database's clock. The expiry protects only an earlier release, which relies on a renewal for
+//! longer.
 
 use std::time::{Duration, Instant};
 
@@ -79,8 +80,8 @@ pub(crate) const DURATION: Duration = Duration::from_millis(10_500);
 const WATCH: Duration = Duration::from_millis(5_500);
 /// The time from the first sight of a version until the next renewal is due.
 const RENEWAL_DUE: Duration = Duration::from_millis(1_150);
-/// The rest of a lease whose renewal is overdue. This holds also for a lease of 15 s that is renewed
-/// every 5 s.
+/// The rest of a lease whose renewal is overdue. This holds also for a lease of 15 s that is
+/// renewed every 5 s.
 const OVERDUE_REMAINING: Duration = Duration::from_millis(9_500);
 /// The most that one answer counts for, because a longer silence may hide an outage.
 const MAX_SILENCE: Duration = Duration::from_millis(1_250);
@@ -117,7 +118,7 @@ mod tests {
         assert_eq!(end(|ms| Some((0, 10_500_u64.saturating_sub(ms)))), Some(10_500));
         assert_eq!(end(|_| Some((0, 0))), Some(6_750));
         // The database's clock is wrong, and the holder renews every 6 s.
-        assert_eq!(end(|ms| Some(((ms / 6_000) as u8, 0))), None);
+        assert_eq!(end(|ms| Some((u8::try_from(ms / 6_000).ok()?, 0))), None);
     }
 
     #[test]

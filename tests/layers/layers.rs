@@ -383,7 +383,8 @@ fn code(text: &str) -> String {
 /// Returns the names that follow `prefix` in the code, including names in a braced group.
 fn paths_in(code: &str, prefix: &str) -> Vec<String> {
     let mut found = Vec::new();
-    for after in code.split(prefix).skip(1) {
+    // A path that begins with `$crate` is resolved in the user's code, where a macro is expanded.
+    for after in code.replace("$crate::", "").split(prefix).skip(1) {
         let names = match after.strip_prefix('{') {
             Some(group) => group.split('}').next().unwrap_or_default().split(',').collect(),
             None => vec![after],

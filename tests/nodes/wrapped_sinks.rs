@@ -203,7 +203,7 @@ async fn changed_tells_keep_their_order_under_backpressure() {
     assert!(ada.stats().tells_received < COUNT / 2, "the sender was not slowed down");
     permits.add_permits(1);
     sending.await.unwrap();
-    assert!(seen.take(COUNT as usize).await.into_iter().eq(0..COUNT));
+    assert!(seen.take(usize::try_from(COUNT).unwrap()).await.into_iter().eq(0..COUNT));
 }
 
 #[tokio::test]

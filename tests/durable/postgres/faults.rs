@@ -136,12 +136,12 @@ async fn silently_disconnected_writer_does_not_block_others() {
 async fn lease_requests_do_not_wait_for_a_hanging_connection() {
     let Some(server) = server() else { return };
     let relay = Relay::start(server.socket(), &server.database().unwrap()).await;
-    let store = tellwire::store::Store::connect(relay.url()).await.unwrap();
-    let renew = async move || tellwire::lease::Lease::take(&store.leases(), "a", "b", LONG).await;
+    let store = Store::connect(relay.url()).await.unwrap();
+    let renew = async move || store.leases().take("a", "b", LONG).await;
     renew().await.unwrap();
     relay.hang_open_connections();
     let later = async {
-        let second = std::time::Duration::from_secs(1);
+        let second = Duration::from_secs(1);
         while !matches!(tokio::time::timeout(second, renew()).await, Ok(Ok(_))) {}
     };
     tokio::select! { biased;

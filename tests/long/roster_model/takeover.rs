@@ -109,7 +109,7 @@ struct Contender {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
     Tick,
-    StepClock,
+    AdvanceClock,
     ToggleQuorum,
     Close,
     Release,
@@ -132,7 +132,13 @@ impl Model for Takeover {
     }
 
     fn actions(&self, _: &State, steps: &mut Vec<Step>) {
-        steps.extend([Step::Tick, Step::StepClock, Step::ToggleQuorum, Step::Close, Step::Release]);
+        steps.extend([
+            Step::Tick,
+            Step::AdvanceClock,
+            Step::ToggleQuorum,
+            Step::Close,
+            Step::Release,
+        ]);
         steps.extend([Step::Grant, Step::SendRenewal, Step::ApplyRenewal, Step::LoseRenewal]);
         steps.extend([Step::RenewAsOld, Step::ToggleLink, Step::Read, Step::Take]);
     }
@@ -168,8 +174,8 @@ impl Takeover {
         match step {
             Step::Tick => self.tick(state)?,
             // Beside e091f3e, the clock may step once by 4 s. Otherwise it may do anything.
-            Step::StepClock if self.has_old_relay && state.has_stepped => return None,
-            Step::StepClock => {
+            Step::AdvanceClock if self.has_old_relay && state.has_stepped => return None,
+            Step::AdvanceClock => {
                 state.lease = state.lease.saturating_sub(CLOCK_STEP);
                 state.has_stepped = self.has_old_relay;
             }

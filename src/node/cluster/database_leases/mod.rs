@@ -246,7 +246,7 @@ impl DatabaseLeases {
         Some(format!(
             "another cluster has the lease, and {members}; after a crash, that lease ends \
              {limit}; if the members are running, they and this node ({}) must reach each other at \
-             these addresses, which `advertise` changes",
+             these addresses, which `advertise` changes, and a member must reach the database",
             self.core.address()
         ))
     }
@@ -300,7 +300,7 @@ impl DatabaseLeases {
         let final_write = self.core.tasks.final_writes.token();
         self.core.tasks.spawn_in(&mut self.requests, async move {
             sleep(hold).await;
-            // The next cluster needs the roster's lease later. A lease that is not released expires.
+            // The next cluster needs the roster's lease later. An unreleased lease expires.
             for holder in [Some(cluster), roster].into_iter().flatten() {
                 drop(holder.release().await);
             }

@@ -1,5 +1,7 @@
 //! Keys during outages and after the deletion of rows.
 
+#![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+
 use super::vouching::{KeyQuery, KeyVerdicts, SERVICE_PATH};
 use super::*;
 use crate::codec::encode;
