@@ -6,6 +6,7 @@ mod faults;
 mod followers;
 mod idle_cost;
 mod keys;
+mod leases;
 mod libpq;
 mod pooler;
 mod processes;

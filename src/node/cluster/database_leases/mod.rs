@@ -52,6 +52,8 @@ pub(crate) struct DatabaseLeases {
     last_request: Option<Instant>,
     /// The time of the request that has last renewed the lease for this node's cluster.
     renewed_at: Option<Instant>,
+    /// The latest time at which this node, as a relay with a quorum, was to renew the leases.
+    had_quorum_at: Option<Instant>,
     /// The cluster that this node has tried to form, and the time of the latest attempt. An attempt
     /// may succeed without an answer.
     candidate: Option<(ClusterId, Instant)>,
@@ -102,6 +104,7 @@ impl DatabaseLeases {
             requests: JoinSet::new(),
             last_request: None,
             renewed_at: None,
+            had_quorum_at: None,
             candidate: None,
             won: None,
             released: None,
@@ -132,10 +135,13 @@ impl DatabaseLeases {
         }
         self.duty = Duty::of(machine, failover.position(), outlook, self.duration);
         let action = match (failover.take_anchor_request(), self.duty) {
-            (Some(roster), _) => Action::RenewBoth(roster),
+            (Some(roster), _) => {
+                self.had_quorum_at = Some(now());
+                Action::RenewBoth(roster)
+            }
             _ if self.poll_timeout().is_none_or(|due| now() < due) => return,
             (None, Duty::Renew { duration, .. }) => Action::RenewCluster(duration),
-            (None, Duty::Contend) if outlook.may_form => self.contend(machine),
+            (None, Duty::Contend) if self.may_take(machine, outlook) => self.contend(machine),
             (None, _) => Action::Read,
         };
         if self.requests.len() < MAX_REQUESTS {
@@ -191,8 +197,9 @@ impl DatabaseLeases {
             self.renewed_at = matches!(action, Action::Take(..)).then_some(requested_at);
             return;
         }
-        if action == Action::Read && self.cluster.ended(self.stray.patience()).is_some() {
-            self.last_request.take_if(|_| outlook.may_form);
+        let has_ended = self.cluster.ended(self.stray.patience()).is_some();
+        if action == Action::Read && has_ended && self.may_take(machine, outlook) {
+            self.last_request = None;
         }
         let Some(own) = asked_as.filter(|_| asked_as == member_of(machine)) else { return };
         let is_held_by = |id: u64| roster.holder == Some(roster_holder(id));
@@ -249,6 +256,13 @@ impl DatabaseLeases {
              these addresses, which `advertise` changes, and a member must reach the database",
             self.core.address()
         ))
+    }
+
+    /// Returns whether this node would take a lease that has ended. A member with a quorum lacks
+    /// only a database that accepts writes, and its next renewal then keeps the cluster.
+    fn may_take(&self, machine: &Membership, outlook: Outlook) -> bool {
+        let has_quorum = self.had_quorum_at.is_some_and(|at| now() < at + DURATION);
+        outlook.may_form && !(has_quorum && member_of(machine).is_some())
     }
 
     /// Returns the request of a node that would form a cluster.
