@@ -178,6 +178,17 @@ async fn deploy_without_contact_waits_as_long_as_the_setting_says() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn raised_silence_does_not_delay_the_successor_of_a_lone_host() {
+    let site = Site::new(1).await;
+    let patient = |node: NodeBuilder| node.setting("failover.silence", "90s").unwrap();
+    let host = site.start_with(0, patient).await;
+    host.time_to_serve().await;
+    sleep(6 * SECOND).await;
+    site.kill(host).await;
+    assert!(site.start_with(1, patient).await.time_to_serve().await < 12 * SECOND);
+}
+
 struct Site {
     network: Network,
     database: SimulatedDatabase,

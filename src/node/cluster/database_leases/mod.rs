@@ -40,8 +40,6 @@ pub(crate) struct DatabaseLeases {
     core: Arc<Core>,
     directory: Arc<DirectoryStatus>,
     client: LeaseClient,
-    /// The duration for which a quorum renews.
-    duration: Duration,
     cluster: Watch,
     roster: Watch,
     stray: Stray,
@@ -89,17 +87,13 @@ enum Action {
 impl DatabaseLeases {
     /// Returns `None` unless the node has a database URL.
     pub(crate) fn new(core: &Arc<Core>, machine: &Membership) -> Option<Self> {
-        let settings = machine.settings();
-        let default_silence = FailoverSettings::default().silence;
         Some(Self {
             core: Arc::clone(core),
             directory: core.slots.get()?,
             client: core.slots.get::<NodeLease>()?.0.clone(),
-            // The state must survive an outage of the network that evicts no member.
-            duration: DURATION + settings.eviction_silence().saturating_sub(default_silence),
             cluster: Watch::default(),
             roster: Watch::default(),
-            stray: Stray::new(settings.failover.stray_wait),
+            stray: Stray::new(machine.settings().failover.stray_wait),
             duty: Duty::None,
             requests: JoinSet::new(),
             last_request: None,
@@ -133,7 +127,7 @@ impl DatabaseLeases {
         if let Some((cluster, (roster, hold))) = machine.cluster().zip(failover.take_closed()) {
             self.release(cluster, Some(roster), hold);
         }
-        self.duty = Duty::of(machine, failover.position(), outlook, self.duration);
+        self.duty = Duty::of(machine, failover.position(), outlook, duration(machine));
         let action = match (failover.take_anchor_request(), self.duty) {
             (Some(roster), _) => {
                 self.had_quorum_at = Some(now());
@@ -145,7 +139,7 @@ impl DatabaseLeases {
             (None, _) => Action::Read,
         };
         if self.requests.len() < MAX_REQUESTS {
-            self.request(action, member_of(machine), failover.anchored_roster());
+            self.request(action, machine, failover.anchored_roster());
         }
     }
 
@@ -246,7 +240,7 @@ impl DatabaseLeases {
             members => format!("its members are listed at {}", list(&members)),
         };
         let limit = if wait.is_zero() {
-            format!("within {TTL:?}")
+            format!("within {:?}", TTL.max(Duration::from_secs(row.remaining.as_secs() + 1)))
         } else {
             format!("for this node after {wait:?} (`failover.stray_wait`)")
         };
@@ -275,10 +269,10 @@ impl DatabaseLeases {
         Action::Take(id, version)
     }
 
-    fn request(&mut self, action: Action, member_of: Option<ClusterId>, anchored: Option<u64>) {
+    fn request(&mut self, action: Action, machine: &Membership, anchored: Option<u64>) {
         let read = |name| Claim { name, holder: None, replaces: None };
         let [mut cluster, mut roster] = self.names().map(read);
-        let mut duration = self.duration;
+        let (member_of, mut duration) = (member_of(machine), duration(machine));
         let own = member_of.map(|id| id.to_string());
         match &action {
             Action::Read => {}
@@ -357,6 +351,16 @@ impl DatabaseLeases {
 
 fn member_of(machine: &Membership) -> Option<ClusterId> {
     machine.cluster().filter(|_| matches!(machine.phase(), Phase::Member | Phase::Exiting))
+}
+
+/// Returns the duration for which a quorum renews. The state must survive an outage of the network
+/// that evicts no member, but no such outage affects a lone member.
+fn duration(machine: &Membership) -> Duration {
+    if member_of(machine).is_none() || machine.gossip().member_count() == 1 {
+        return DURATION;
+    }
+    let default_silence = FailoverSettings::default().silence;
+    DURATION + machine.settings().eviction_silence().saturating_sub(default_silence)
 }
 
 fn roster_holder(id: u64) -> String {
