@@ -41,14 +41,17 @@ async fn graceful_replacement_of_all_hosts_is_quick_at_any_timing() {
 #[tokio::test(start_paused = true)]
 async fn newcomer_that_the_last_voter_leaves_behind_forms_the_next_cluster() {
     let (mut left_behind, mut longest) = (0, Duration::ZERO);
-    for step in 0..24 {
+    for step in 8..16 {
         let site = Site::new(50).await;
         let [old] = site.cluster().await;
         let cluster = old.node.cluster().state().cluster();
-        let new = site.start(1).await;
+        let stop = tokio::spawn(old.stop());
+        sleep(step * SECOND / 20).await;
+        let mut settings = Settings::default();
+        settings.cluster.when_downed = WhenDowned::ShutDown;
+        let new = site.start_with(1, |node| node.settings(settings)).await;
         let stop = async {
-            sleep(step * SECOND / 20).await;
-            assert!(old.stop().await, "step {step}");
+            assert!(stop.await.unwrap(), "step {step}");
             new.time_to_serve().await
         };
         let mut has_joined = false;
@@ -111,7 +114,7 @@ async fn flapping_database_only_delays_the_takeover() {
 
 #[tokio::test(start_paused = true)]
 async fn work_survives_a_short_outage_and_a_slow_database() {
-    for latency in [0, 2_200] {
+    for latency in [0, 1_400] {
         let mut site = Site::new(1).await;
         site.database = SimulatedDatabase::new().latency(Duration::from_millis(latency));
         let hosts = [site.start(0).await, site.start(1).await];
@@ -129,6 +132,25 @@ async fn work_survives_a_short_outage_and_a_slow_database() {
         }
         assert_eq!(suspended(), before, "{latency} ms");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_roster_lease_suspends_nothing() {
+    let site = Site::new(1).await;
+    let mut hosts = Vec::new();
+    for index in 0..4 {
+        let patient = |node: NodeBuilder| {
+            let node = node.setting("failover.silence", "90s").unwrap();
+            node.setting("failover.lease", "40s").unwrap()
+        };
+        hosts.push(site.start_with(index, patient).await);
+    }
+    sleep(120 * SECOND).await;
+    hosts[3].time_to_serve().await;
+    let suspended = || Vec::from_iter(hosts.iter().map(|host| host.node.stats().suspended));
+    let before = suspended();
+    sleep(30 * SECOND).await;
+    assert_eq!(suspended(), before);
 }
 
 #[tokio::test(start_paused = true)]

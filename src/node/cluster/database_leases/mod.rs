@@ -10,6 +10,7 @@
 //! block the next cluster.
 
 mod duty;
+mod pace;
 mod stray;
 
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use tokio::time::{sleep, timeout};
 
 use self::duty::Duty;
 pub(crate) use self::duty::Outlook;
+use self::pace::Pace;
 use self::stray::Stray;
 use super::directory_status::DirectoryStatus;
 use super::failover::FailoverDriver;
@@ -44,6 +46,7 @@ pub(crate) struct DatabaseLeases {
     roster: Watch,
     stray: Stray,
     duty: Duty,
+    pace: Pace,
     /// The answers. A release has none.
     requests: JoinSet<Option<Answer>>,
     /// `None` if the next request is due at once.
@@ -95,6 +98,7 @@ impl DatabaseLeases {
             roster: Watch::default(),
             stray: Stray::new(machine.settings().failover.stray_wait),
             duty: Duty::None,
+            pace: Pace::default(),
             requests: JoinSet::new(),
             last_request: None,
             renewed_at: None,
@@ -131,6 +135,9 @@ impl DatabaseLeases {
         let action = match (failover.take_anchor_request(), self.duty) {
             (Some(roster), _) => {
                 self.had_quorum_at = Some(now());
+                if !self.pace.try_send(now()) {
+                    return;
+                }
                 Action::RenewBoth(roster)
             }
             _ if self.poll_timeout().is_none_or(|due| now() < due) => return,
@@ -184,6 +191,9 @@ impl DatabaseLeases {
         failover: &mut FailoverDriver,
         outlook: Outlook,
     ) {
+        if matches!(action, Action::RenewBoth(_)) {
+            self.pace.record_result(requested_at);
+        }
         let Some([cluster, roster]) = self.record(rows) else { return };
         let holds = |id: ClusterId| cluster.holder == Some(id.to_string());
         if let Some((id, _)) = self.candidate.take_if(|(id, _)| holds(*id)) {

@@ -10,7 +10,7 @@ mod requests;
 mod seed_age;
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
 
@@ -86,10 +86,13 @@ impl FailoverDriver {
         succession: Arc<SuccessionHandle>,
         view: watch::Receiver<ClusterView>,
     ) -> Self {
-        let config = handle.config;
+        let has_database = core.slots.get::<DirectoryStatus>().is_some();
+        let mut config = handle.config;
+        if has_database {
+            config.lease = config.lease.min(MAX_LEASE_WITH_DATABASE);
+        }
         // The UID is random, and differs between incarnations.
         let mut machine = Failover::new(now(), core.local(), config, core.local().uid().get());
-        let has_database = core.slots.get::<DirectoryStatus>().is_some();
         if has_database {
             machine.use_watched_anchor();
         }
@@ -422,3 +425,5 @@ const NO_EXCLUSIVE_LEASE: &str = "singletons and entities are suspended, because
 const RESIGN_LEASES: u32 = 2;
 /// The maximum number of messages processed before the timers are checked.
 const MAX_PDUS_PER_BATCH: usize = 256;
+/// A relay renews the leases in the database with its pulses, whose interval grows with the lease.
+const MAX_LEASE_WITH_DATABASE: Duration = Duration::from_secs(10);
