@@ -125,9 +125,13 @@ async fn work_survives_a_short_outage_and_a_slow_database() {
         for offset in 0..10 {
             sleep(10 * SECOND + offset * SECOND / 10).await;
             if latency == 0 {
-                hosts.iter().for_each(|host| host.connection.cut());
+                for host in &hosts {
+                    host.connection.cut();
+                }
                 sleep(4 * SECOND).await;
-                hosts.iter().for_each(|host| host.connection.restore());
+                for host in &hosts {
+                    host.connection.restore();
+                }
             }
         }
         assert_eq!(suspended(), before, "{latency} ms");
