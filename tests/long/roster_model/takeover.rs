@@ -2,7 +2,7 @@
 //! lease, while a contender reads the lease and takes it, in every possible order.
 //!
 //! The roster has a relay of this release, and may also have a relay of e091f3e. The contender may
-//! be of either release. Requests are delayed, links fail, and the database's clock steps forward.
+//! be of either release. Requests are delayed, links fail, and the database's clock steps.
 //! One row stands for both of the cluster's leases, which a statement renews together.
 //!
 //! A tick stands for 2 s. This release renews for five ticks, relies on three, and watches for
@@ -110,6 +110,7 @@ struct Contender {
 enum Step {
     Tick,
     AdvanceClock,
+    RewindClock,
     ToggleQuorum,
     Close,
     Release,
@@ -135,6 +136,7 @@ impl Model for Takeover {
         steps.extend([
             Step::Tick,
             Step::AdvanceClock,
+            Step::RewindClock,
             Step::ToggleQuorum,
             Step::Close,
             Step::Release,
@@ -178,6 +180,10 @@ impl Takeover {
             Step::AdvanceClock => {
                 state.lease = state.lease.saturating_sub(CLOCK_STEP);
                 state.has_stepped = self.has_old_relay;
+            }
+            // A step back during a takeover only delays the expiry, by the size of the step.
+            Step::RewindClock if !self.has_old_relay && has_quorum => {
+                state.lease = (state.lease + 1).min(LEASE);
             }
             Step::ToggleQuorum if has_quorum => state.roster = Roster::LacksQuorum,
             Step::ToggleQuorum if lacks_quorum => {
