@@ -14,7 +14,7 @@
 //!
 //! Layer 3.
 
-#[cfg_attr(not(feature = "store"), allow(dead_code, reason = "no database exists"))]
+#[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "no database may exist"))]
 pub(crate) mod claims;
 mod client;
 mod holder;
