@@ -47,7 +47,7 @@ pub(super) struct Running {
     pub(super) connection: DatabaseConnection,
     /// `None` until the node has started.
     pub(super) node: Option<Node>,
-    is_stopping: bool,
+    pub(super) is_stopping: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

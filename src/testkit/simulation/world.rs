@@ -165,6 +165,13 @@ impl World {
         self.state.reaches_database(host)
     }
 
+    /// Returns whether a host has begun a graceful shutdown. Its cluster learns of the shutdown
+    /// only after the handoff.
+    #[must_use]
+    pub fn is_stopping(&self, host: usize) -> bool {
+        self.state.running(host).is_some_and(|running| running.is_stopping)
+    }
+
     /// Returns the node of a host, or `None` if the host is not running.
     #[must_use]
     pub fn node(&self, host: usize) -> Option<Node> {

@@ -132,7 +132,7 @@ pub(super) fn start(node: &Node, store: &Store, world: &World) -> Result<(), Box
         let busy = node.resolve(node.path("/user/busy")?)?;
         world.spawn(async move { while busy.ask::<(), ()>(&(), 2 * BUSY_TIME).await.is_ok() {} });
     }
-    world.spawn(probes::check_explanations(node.clone(), host.ledger));
+    world.spawn(probes::check_explanations(world.clone(), node.clone(), host.ledger));
     Ok(())
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tellwire::Node;
 use tellwire::diagnostic::{Code, Diagnostic};
 use tellwire::membership::MemberStatus;
+use tellwire::testkit::World;
 use tokio::time::{Instant, sleep};
 
 use super::application::{Account, Command, Counter};
@@ -82,7 +83,7 @@ pub(super) async fn measure_gaps(client: Node, target: Target, ledger: Arc<Ledge
 }
 
 /// Keeps asking all targets from a host, and checks that the host can explain each long gap.
-pub(super) async fn check_explanations(node: Node, ledger: Arc<Ledger>) {
+pub(super) async fn check_explanations(world: World, node: Node, ledger: Arc<Ledger>) {
     for target in Target::all().cycle() {
         sleep(4 * INTERVAL).await;
         if is_shutting_down(&node) {
@@ -95,7 +96,8 @@ pub(super) async fn check_explanations(node: Node, ledger: Arc<Ledger>) {
         let Ok(before) = node.cluster().explain().await else { return };
         let Err(error) = target.wait_for_answer(&node, PROBE_TIMEOUT).await else { continue };
         let Ok(after) = node.cluster().explain().await else { return };
-        let is_leaving = after.phase != tellwire::membership::Phase::Member;
+        let is_leaving = after.phase != tellwire::membership::Phase::Member
+            || world.host().is_some_and(|host| world.is_stopping(host));
         // An incomplete index, an oversized ticket and a failing subscription are planned, and
         // explain no gap.
         let is_planned = |problem: Diagnostic| {
