@@ -651,6 +651,17 @@ DECLARE
 BEGIN
     IF holders[1] IS NOT NULL THEN
         PERFORM tellwire.careful_2('2s');
+    ELSIF EXISTS (SELECT FROM tellwire.leases it WHERE it.name = names[1] AND it.holder <> ''
+        AND it.until <= present + interval '9.5 s')
+    THEN
+        PERFORM set_config('lock_timeout', '2s', true),
+            set_config('synchronous_commit', 'off', true);
+        -- The exception undoes the update, and releases the row.
+        BEGIN
+            UPDATE tellwire.leases it SET until = it.until WHERE it.name = names[1];
+            RAISE SQLSTATE 'TW001';
+        EXCEPTION WHEN SQLSTATE 'TW001' THEN NULL;
+        END;
     END IF;
     FOR step IN 1..cardinality(names) LOOP
         EXIT WHEN holders[step] IS NULL;

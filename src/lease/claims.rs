@@ -14,6 +14,8 @@ pub(crate) trait Claims: Send + Sync + 'static {
     ///
     /// A successful claim always changes the version. It makes the lease last for `duration`, but
     /// does not shorten it below [`TTL`](super::TTL), on which an earlier release relies.
+    ///
+    /// If the first lease is overdue, a read fails while the backend would refuse a renewal.
     async fn claim(
         &self,
         claims: [Claim; 2],

@@ -81,10 +81,10 @@ const WATCH: Duration = Duration::from_millis(5_500);
 /// The time from the first sight of a version until the next renewal is due.
 const RENEWAL_DUE: Duration = Duration::from_millis(1_150);
 /// The rest of a lease whose renewal is overdue. This holds also for a lease of 15 s that is
-/// renewed every 5 s.
+/// renewed every 5 s. `claims.sql` has the same number.
 const OVERDUE_REMAINING: Duration = Duration::from_millis(9_500);
 /// The most that one answer counts for, because a longer silence may hide an outage.
-const MAX_SILENCE: Duration = Duration::from_millis(1_250);
+pub(crate) const MAX_SILENCE: Duration = Duration::from_millis(1_250);
 
 // The holder's clock may be 5 % slow, and the contender's clock 5 % fast.
 const _: () = assert!(

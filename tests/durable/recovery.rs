@@ -114,7 +114,7 @@ async fn flapping_database_only_delays_the_takeover() {
 
 #[tokio::test(start_paused = true)]
 async fn work_survives_a_short_outage_and_a_slow_database() {
-    for latency in [0, 1_400] {
+    for latency in [0, 1_400, 2_200] {
         let mut site = Site::new(1).await;
         site.database = SimulatedDatabase::new().latency(Duration::from_millis(latency));
         let hosts = [site.start(0).await, site.start(1).await];
@@ -186,6 +186,21 @@ async fn young_stray_takes_nothing_during_an_outage() {
     host.connection.restore();
     check("the database returns", host.time_to_serve().await, 2.0);
     assert_eq!(laptop.node.cluster().phase(), Phase::Joining);
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_renewal_across_an_outage_does_not_make_a_stray() {
+    let site = Site::new(1).await;
+    site.network.cut(0, 1).unwrap();
+    let [host] = site.cluster().await;
+    let next = site.start(1).await;
+    sleep(SECOND).await;
+    next.connection.cut();
+    sleep(2 * SECOND).await;
+    site.kill(host).await;
+    sleep(10 * SECOND).await;
+    next.connection.restore();
+    assert!(next.time_to_serve().await < 9 * SECOND);
 }
 
 #[tokio::test(start_paused = true)]

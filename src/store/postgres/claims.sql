@@ -3,6 +3,9 @@
 -- Renews or takes leases in order, up to the first that is not granted, and returns all of them.
 -- A NULL holder only reads. A lease of another holder is taken only if it has expired, and if its
 -- version is the watched one; the version of an unused lease is empty.
+--
+-- A read of an overdue lease fails if the holder could not renew that lease either, so that a
+-- contender counts only the time in which the database accepts writes.
 CREATE OR REPLACE FUNCTION tellwire.claim_9(names text[], holders text[], watched bytea[], ms bigint)
 RETURNS TABLE (holder text, number bigint, version bytea, remaining_ms bigint)
 LANGUAGE plpgsql AS $$
@@ -13,6 +16,17 @@ DECLARE
 BEGIN
     IF holders[1] IS NOT NULL THEN
         PERFORM tellwire.careful_2('2s');
+    ELSIF EXISTS (SELECT FROM tellwire.leases it WHERE it.name = names[1] AND it.holder <> ''
+        AND it.until <= present + interval '9.5 s')
+    THEN
+        PERFORM set_config('lock_timeout', '2s', true),
+            set_config('synchronous_commit', 'off', true);
+        -- The exception undoes the update, and releases the row.
+        BEGIN
+            UPDATE tellwire.leases it SET until = it.until WHERE it.name = names[1];
+            RAISE SQLSTATE 'TW001';
+        EXCEPTION WHEN SQLSTATE 'TW001' THEN NULL;
+        END;
     END IF;
     FOR step IN 1..cardinality(names) LOOP
         EXIT WHEN holders[step] IS NULL;

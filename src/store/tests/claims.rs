@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::lease::claims::{Claim, LeaseRow};
-use crate::lease::{Lease, TTL};
+use crate::lease::{Lease, LeaseError, TTL};
 use crate::store::Store;
 use crate::testkit::{Postgres, SimulatedDatabase};
 
@@ -12,6 +12,26 @@ async fn claims_agree_with_postgres() {
     check_answers(&SimulatedDatabase::new().connect().store()).await;
     let Some(server) = Postgres::start().unwrap() else { return };
     check_answers(&Store::connect(&server.database().unwrap()).await.unwrap()).await;
+}
+
+/// A holder cannot renew while writes fail, so a contender must not count that time.
+#[tokio::test]
+async fn overdue_lease_is_read_only_while_it_could_be_renewed() {
+    let Some(server) = Postgres::start().unwrap() else { return };
+    let url = server.database().unwrap();
+    let store = Store::connect(&url).await.unwrap();
+    let take = [(Some(ADA), Some(&LeaseRow::default())), (None, None)];
+    let [taken, _] = claim(&store, take, Duration::ZERO).await;
+    let refuse = "CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql \
+            AS $$ BEGIN RAISE disk_full; END $$; \
+        CREATE TRIGGER refuse BEFORE UPDATE ON tellwire.leases \
+            FOR EACH ROW EXECUTE FUNCTION refuse()";
+    server.run(&url, refuse).unwrap();
+    let read = || try_claim(&store, [(None, None); 2], HOUR);
+    read().await.unwrap_err();
+
+    server.run(&url, "DROP TRIGGER refuse ON tellwire.leases").unwrap();
+    assert_eq!(read().await.unwrap()[0].version, taken.version);
 }
 
 async fn check_answers(store: &Store) {
@@ -51,18 +71,24 @@ async fn check_answers(store: &Store) {
     assert_eq!(second.holder.as_deref(), Some("roster"));
 }
 
-/// Claims both leases, each with an optional holder and an optional watched state.
-async fn claim(
+/// An optional holder and an optional watched state for each of the two leases.
+type Requests<'a> = [(Option<&'a str>, Option<&'a LeaseRow>); 2];
+
+async fn claim(store: &Store, requests: Requests<'_>, duration: Duration) -> [LeaseRow; 2] {
+    try_claim(store, requests, duration).await.unwrap()
+}
+
+async fn try_claim(
     store: &Store,
-    requests: [(Option<&str>, Option<&LeaseRow>); 2],
+    requests: Requests<'_>,
     duration: Duration,
-) -> [LeaseRow; 2] {
+) -> Result<[LeaseRow; 2], LeaseError> {
     let claims = [0, 1].map(|index| Claim {
         name: NAMES[index].to_owned(),
         holder: requests[index].0.map(str::to_owned),
         replaces: requests[index].1.map(|row| row.version.clone()),
     });
-    store.session().claims().unwrap().claim(claims, duration).await.unwrap()
+    store.session().claims().unwrap().claim(claims, duration).await
 }
 
 /// Names that need escaping.

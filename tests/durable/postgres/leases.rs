@@ -29,8 +29,8 @@ async fn member_with_a_quorum_does_not_take_its_own_lease_while_writes_fail() {
         CREATE TRIGGER refuse BEFORE UPDATE ON tellwire.leases \
             FOR EACH ROW EXECUTE FUNCTION refuse()");
     let expired = "SELECT until < now() FROM tellwire.leases WHERE name = 'cluster/Shop'";
-    // Only the time between the failed renewals counts towards the end of the lease.
-    sleep(Duration::from_secs(35)).await;
+    // The lease expires, and a watch would end.
+    sleep(Duration::from_secs(20)).await;
     assert_eq!(run(expired), "t");
     run("DROP TRIGGER refuse ON tellwire.leases");
 

@@ -192,7 +192,7 @@ impl DatabaseLeases {
         outlook: Outlook,
     ) {
         if matches!(action, Action::RenewBoth(_)) {
-            self.pace.record_result(requested_at);
+            self.pace.record_result(requested_at, rows.is_ok().then(now));
         }
         let Some([cluster, roster]) = self.record(rows) else { return };
         let holds = |id: ClusterId| cluster.holder == Some(id.to_string());
@@ -335,8 +335,9 @@ impl DatabaseLeases {
             self.roster.record_failure();
             return None;
         };
+        self.stray.record_holder(now(), cluster.holder.as_ref());
         if self.cluster.record(now(), &cluster) {
-            self.stray.record_change(now(), cluster.holder.as_ref());
+            self.stray.record_change();
         }
         self.roster.record(now(), &roster);
         Some([cluster, roster])

@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::lease::watch::Patience;
+use crate::lease::watch::{MAX_SILENCE, Patience};
 
 /// The evidence that this process is a stray.
 #[derive(Debug)]
@@ -13,8 +13,11 @@ pub(super) struct Stray {
     wait: Duration,
     pub(super) has_been_member: bool,
     pub(super) has_reached_member: bool,
-    /// The holder of the cluster's lease, and the time at which this process first saw it.
+    /// The holder of the cluster's lease at the latest answer, and the time of that answer.
     holder: Option<(String, Instant)>,
+    /// The time for which the database has answered with that holder. An outage does not count,
+    /// because the holder may have crashed at its beginning.
+    held_for: Duration,
     /// The longest time for which this process has seen one cluster renew its lease.
     renewed_for: Duration,
 }
@@ -27,18 +30,25 @@ impl Stray {
             has_been_member,
             has_reached_member,
             holder: None,
+            held_for: Duration::ZERO,
             renewed_for: Duration::ZERO,
         }
     }
 
-    /// Records a change of the cluster's lease.
-    pub(super) fn record_change(&mut self, now: Instant, holder: Option<&String>) {
-        match &self.holder {
-            Some((known, since)) if Some(known) == holder => {
-                self.renewed_for = self.renewed_for.max(now - *since);
+    /// Records an answer that names the holder of the cluster's lease.
+    pub(super) fn record_holder(&mut self, now: Instant, holder: Option<&String>) {
+        self.held_for = match &self.holder {
+            Some((known, at)) if Some(known) == holder => {
+                self.held_for + (now - *at).min(MAX_SILENCE)
             }
-            _ => self.holder = holder.map(|holder| (holder.clone(), now)),
-        }
+            _ => Duration::ZERO,
+        };
+        self.holder = holder.map(|holder| (holder.clone(), now));
+    }
+
+    /// Records that the latest answer has a new version of the lease.
+    pub(super) fn record_change(&mut self) {
+        self.renewed_for = self.renewed_for.max(self.held_for);
     }
 
     /// Returns for how long this process watches the cluster's lease.
