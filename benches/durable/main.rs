@@ -19,6 +19,7 @@
 //! | `idle`        | Cost of idle kinds for a node and a database | Kinds: 100                    |
 //! | `capacity`    | Server time, log and space per commit        | Entities: 20,000              |
 //! | `collections` | Rows among many against few, and their log   | Rows: 1,000,000               |
+//! | `overload`    | Answers at 0.5 to 10 times the capacity      | Milliseconds per round: 5,000 |
 //!
 //! Without a scenario, all scenarios run. Two further arguments modify a scenario:
 //!
@@ -47,6 +48,7 @@ mod lateness;
 mod load;
 mod observers;
 mod once;
+mod overload;
 mod pages;
 mod relay;
 mod sql;
@@ -85,6 +87,7 @@ async fn main() -> Result<(), BoxError> {
         "idle",
         "capacity",
         "collections",
+        "overload",
     ];
     let wants_all = !scenarios.iter().any(|name| arguments.contains(name));
     let wants = |name| wants_all || arguments.contains(name);
@@ -96,8 +99,11 @@ async fn main() -> Result<(), BoxError> {
     if wants("timers") {
         timers::run(size(1_000_000, 1_000)).await?;
     }
-    if !wants_all && !scenarios.iter().any(|name| !["idle", "timers"].contains(name) && wants(name))
-    {
+    if wants("overload") {
+        overload::run(Duration::from_millis(size(5_000, 20))).await?;
+    }
+    let needs_server = |name| !["idle", "timers", "overload"].contains(&name) && wants(name);
+    if !scenarios.into_iter().any(needs_server) {
         return Ok(());
     }
     // The buffer size is PostgreSQL's default, which the test server would otherwise reduce.

@@ -118,7 +118,9 @@ pub struct OutboxSettings {
     ///
     /// Default: 256 KiB. Range: at least 4 KiB.
     pub max_control_bytes: usize,
-    /// Number of pending asks per peer. Each costs about 100 bytes.
+    /// Number of pending asks per peer. Each costs about 100 bytes. Beyond the limit, a reserve of
+    /// an eighth admits up to 16 asks per actor or entity, so that one target cannot block the
+    /// rest.
     ///
     /// Default: 65,536. Range: at least 1.
     pub max_asks: usize,
@@ -207,6 +209,11 @@ pub struct InboundSettings {
     ///
     /// Default: 64 MiB. Range: at least 64 KiB.
     pub max_held_bytes: usize,
+    /// Whether an overloaded actor or entity refuses asks early, so that it answers the other asks
+    /// in time. The refusals begin only after most asks of its queue have missed their timeouts.
+    ///
+    /// Default: `true`.
+    pub shed_asks: bool,
 }
 
 /// Limits on dead letter streams, event streams and logging.
@@ -318,6 +325,7 @@ impl Default for InboundSettings {
             max_window: 32_768,
             mailbox_bytes: 16 * MIB,
             max_held_bytes: 64 * MIB,
+            shed_asks: true,
         }
     }
 }
@@ -634,7 +642,7 @@ settings_serde! {
     }
     InboundSettings {
         max_message: Size, max_handshakes: Plain, max_peers: Plain, mailbox_capacity: Plain,
-        max_window: Plain, mailbox_bytes: Size, max_held_bytes: Size,
+        max_window: Plain, mailbox_bytes: Size, max_held_bytes: Size, shed_asks: Plain,
     }
     ObserveSettings { stream_capacity: Plain, log_lines_per_second: Plain }
     ClusterTaskSettings {

@@ -2,15 +2,16 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
-use tellwire::node::{Delivery, Mailbox, Received, Refused, Room};
+use tellwire::node::{Delivery, LoadShedder, Mailbox, Received, Refused, Room};
 use tokio::sync::Notify;
 
-use crate::letter::Letter;
+use crate::letter::{Letter, Shedder};
 use crate::port::{CompletionQueue, Port, Success, next_number, run};
 use crate::runtime::{ProcessLocal, is_exiting};
 
@@ -25,6 +26,8 @@ pub(crate) struct Queue {
     /// list.
     names: Vec<(String, String)>,
     limits: Limits,
+    /// `None` for a kind, whose mailbox holds turns.
+    shedder: Option<Arc<Shedder>>,
 }
 
 /// The capacity of a mailbox.
@@ -102,7 +105,7 @@ impl Mailbox<Received> for Sender {
         let offered = batch.len();
         while queue.has_capacity(&mail) {
             let Some(delivery) = batch.pop_front() else { break };
-            let letter = Letter::new(delivery, None);
+            let letter = Letter::shed_by(delivery, queue.shedder.as_ref());
             mail.bytes += letter.size;
             mail.waiting.push_back(letter);
         }
@@ -152,13 +155,19 @@ impl Queue {
         let max_bytes = if self.limits.batch.is_some() { usize::MAX } else { MAX_PREFETCH_BYTES };
         let mut taken = Vec::new();
         let mut bytes = 0;
+        let queued = mail.waiting.len();
         while taken.len() < limit && bytes < max_bytes {
             let Some(letter) = mail.waiting.pop_front() else { break };
             mail.bytes = mail.bytes.saturating_sub(letter.size);
-            if !letter.skip_if_cancelled() {
+            if !(letter.is_given_up() && letter.skip_if_cancelled()) {
                 bytes += letter.size;
                 taken.push(letter);
             }
+        }
+        match &self.shedder {
+            Some(shedder) if taken.is_empty() && limit > 0 => shedder.rule.lock().reset(),
+            Some(shedder) => shedder.queued.store(queued, Ordering::Relaxed),
+            None => {}
         }
         mail.unhandled += taken.len();
         taken
@@ -207,6 +216,7 @@ impl Inbox {
         names: Vec<(String, String)>,
         port: Option<&Port>,
         limits: Limits,
+        shedder: Option<LoadShedder>,
     ) -> (Self, Sender) {
         let reader = match port {
             Some(port) => Reader::Loop(Arc::clone(port.shared()), next_number()),
@@ -215,7 +225,9 @@ impl Inbox {
         let mail = Mutex::default();
         let capacity_freed = Notify::new();
         let arrived = Notify::new();
-        let queue = Arc::new(Queue { mail, capacity_freed, arrived, reader, names, limits });
+        let shedder = shedder.map(|rule| Arc::new(Shedder { rule: rule.into(), queued: 0.into() }));
+        let queue =
+            Arc::new(Queue { mail, capacity_freed, arrived, reader, names, limits, shedder });
         (Self(ProcessLocal::new(Arc::clone(&queue))), Sender(queue))
     }
 }

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use tellwire::entity::{EncodedRequest, TaskId};
+use tellwire::entity::{self, EncodedRequest, TaskId};
 use tellwire::node::{Context, EffectError, Encoded};
 use tellwire::time;
 
@@ -15,6 +15,17 @@ pub(crate) struct Message(String, Vec<u8>);
 impl From<Message> for Encoded {
     fn from(Message(wire_name, payload): Message) -> Self {
         Self { wire_name, payload }
+    }
+}
+
+/// The fields of `tellwire.Limit`.
+#[derive(FromPyObject)]
+pub(crate) struct Limit(String, Option<u32>, Option<(u32, Duration)>);
+
+impl From<Limit> for entity::Limit {
+    fn from(Limit(key, concurrency, rate): Limit) -> Self {
+        let limit = concurrency.into_iter().fold(Self::per(key), Self::concurrency);
+        rate.into_iter().fold(limit, |limit, (starts, period)| limit.rate(starts, period))
     }
 }
 
@@ -29,7 +40,7 @@ enum Action {
     CancelReminder(String),
     Post { kind: String, key: String, time: Option<SystemTime>, message: Encoded },
     Request { kind: String, key: String, request: EncodedRequest },
-    StartTask(TaskId, EncodedRequest),
+    StartTask(TaskId, EncodedRequest, Option<entity::Limit>),
     CancelTask(TaskId),
     Forget,
 }
@@ -58,8 +69,13 @@ impl Effect {
     }
 
     #[staticmethod]
-    fn start_task(task: &str, message: Message, then: Message) -> PyResult<Self> {
-        Ok(Self(Action::StartTask(task_id(task)?, request(message, then))))
+    fn start_task(
+        task: &str,
+        message: Message,
+        then: Message,
+        limit: Option<Limit>,
+    ) -> PyResult<Self> {
+        Ok(Self(Action::StartTask(task_id(task)?, request(message, then), limit.map(Into::into))))
     }
 
     #[staticmethod]
@@ -86,7 +102,10 @@ impl Effect {
             Action::Request { kind, key, request } => {
                 cx.request_encoded(&cx.resolve_entity(&kind, &key), request)
             }
-            Action::StartTask(task, request) => cx.start_task_encoded(&task, request),
+            Action::StartTask(task, request, None) => cx.start_task_encoded(&task, request),
+            Action::StartTask(task, request, Some(limit)) => {
+                cx.start_limited_task_encoded(&task, request, &limit)
+            }
             Action::CancelTask(task) => cx.cancel_task(task),
             Action::Forget => {
                 cx.forget();

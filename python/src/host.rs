@@ -38,6 +38,8 @@ pub(crate) struct KindOptions {
     retry_delay: Option<(Duration, Duration)>,
     keep_replies: Option<Duration>,
     max_state_bytes: Option<usize>,
+    stop_timeout: Option<Duration>,
+    expects_limit: bool,
 }
 
 /// A kind that has been started on a node. The handle keeps the kind's store open.
@@ -50,6 +52,8 @@ struct Bridge {
     converter: Converter,
     state_names: Vec<String>,
     index_names: Vec<String>,
+    /// Whether the kind declares a limit for its tasks.
+    expects_limit: bool,
 }
 
 /// The fields of `tellwire.PendingMessage`.
@@ -72,8 +76,8 @@ pub(crate) fn start_kind(
 ) -> PyResult<(Hosting, Conversions)> {
     let (converter, conversions) = Converter::new();
     let state_names = options.state_names.clone();
-    let bridge =
-        Bridge { mailbox, converter, state_names, index_names: options.index_names.clone() };
+    let (index_names, expects_limit) = (options.index_names.clone(), options.expects_limit);
+    let bridge = Bridge { mailbox, converter, state_names, index_names, expects_limit };
     let entities = if options.state_names.is_empty() {
         start(node.tasks_encoded(&options.name, wire_names, bridge), options)?
     } else {
@@ -103,7 +107,7 @@ fn start(
         };
     }
     set!(role, idle_after, turn_timeout, max_attempts, max_in_flight, keep_replies);
-    set!(max_state_bytes);
+    set!(max_state_bytes, stop_timeout);
     for Declaration(name, has_text_ids) in options.collections {
         builder = if has_text_ids {
             builder.collection_encoded::<String>(&name)
@@ -129,6 +133,9 @@ impl EncodedEntity for Bridge {
         message: Received,
         cx: &mut Context,
     ) -> Result<(), String> {
+        if self.expects_limit {
+            cx.expect_limit();
+        }
         run_turn(&self.mailbox, state, message, cx).await
     }
 

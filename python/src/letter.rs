@@ -2,13 +2,14 @@
 
 use std::future::Future;
 use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Waker};
 
 use parking_lot::{Mutex, MutexGuard};
 use pyo3::prelude::*;
 use tellwire::event::Reason;
-use tellwire::node::{Delivery, Received, ReplyTo};
+use tellwire::node::{Delivery, LoadShedder, Received, ReplyTo};
 use tellwire::stream::{EncodedStreamSender, StreamSendError};
 
 use crate::failure::Failure;
@@ -25,6 +26,16 @@ pub(crate) struct Letter {
     state: ProcessLocal<Arc<Mutex<State>>>,
     /// The size of the payload, in bytes.
     pub(crate) size: usize,
+    /// Present if the message is an ask to a plain actor. The entity service sheds for entities.
+    shedder: Option<Arc<Shedder>>,
+}
+
+/// The load shedding of one mailbox. Python takes messages ahead of time, so each ask is checked
+/// only when its handler is about to start.
+pub(crate) struct Shedder {
+    pub(crate) rule: Mutex<LoadShedder>,
+    /// The length of the mailbox when Python last took messages.
+    pub(crate) queued: AtomicUsize,
 }
 
 /// A handle that can fail the ask of a letter while Python holds the letter.
@@ -43,13 +54,24 @@ impl Letter {
     pub(crate) fn new(delivery: Delivery<Received>, turn: Option<Box<Turn>>) -> Self {
         let size = delivery.message.payload.len();
         let state = State { delivery: Some(delivery), stream: None, turn };
-        Self { state: ProcessLocal::new(Arc::new(Mutex::new(state))), size }
+        Self { state: ProcessLocal::new(Arc::new(Mutex::new(state))), size, shedder: None }
+    }
+
+    /// Creates the letter of a plain actor.
+    pub(crate) fn shed_by(delivery: Delivery<Received>, shedder: Option<&Arc<Shedder>>) -> Self {
+        let shedder = shedder.filter(|_| delivery.envelope.reply.is_some()).cloned();
+        Self { shedder, ..Self::new(delivery, None) }
+    }
+
+    /// Returns whether the message is an ask whose caller has stopped waiting.
+    pub(crate) fn is_given_up(&self) -> bool {
+        self.lock().is_ok_and(|state| state.reply().is_some_and(ReplyTo::is_cancelled))
     }
 
     /// Creates the placeholder for the message of a timer, which stays in Python.
     pub(crate) fn tick() -> Self {
         let state = State { delivery: None, stream: None, turn: None };
-        Self { state: ProcessLocal::new(Arc::new(Mutex::new(state))), size: 0 }
+        Self { state: ProcessLocal::new(Arc::new(Mutex::new(state))), size: 0, shedder: None }
     }
 
     /// Takes the format, the manifest and the payload of the message.
@@ -72,6 +94,18 @@ impl Letter {
 
     fn lock(&self) -> PyResult<MutexGuard<'_, State>> {
         Ok(self.state.get()?.lock())
+    }
+
+    fn skip_reason(&self) -> Option<Reason> {
+        let mut state = self.lock().ok()?;
+        let ask = state.delivery.as_mut()?.envelope.reply.as_mut()?;
+        match self.shedder.as_deref() {
+            Some(Shedder { rule, queued }) => {
+                rule.lock().check(ask, queued.load(Ordering::Relaxed)).err()
+            }
+            None if ask.is_expired() => Some(Reason::Expired),
+            None => ask.is_cancelled().then_some(Reason::Cancelled),
+        }
     }
 
     fn reject(&self, reason: Reason, detail: &str) {
@@ -291,17 +325,16 @@ impl Letter {
     }
 
     /// Reports the message as a dead letter if the message is an ask whose caller has stopped
-    /// waiting. Returns whether the message was skipped.
+    /// waiting, or that an overloaded actor sheds. Returns whether the message was skipped.
     pub(crate) fn skip_if_cancelled(&self) -> bool {
-        let is_expired = self.lock().ok().and_then(|state| {
-            state.reply().filter(|reply| reply.is_cancelled()).map(ReplyTo::is_expired)
-        });
-        match is_expired {
-            Some(true) => self.reject(Reason::Expired, "the ask timed out while queued"),
-            Some(false) => self.reject(Reason::Cancelled, "the ask was cancelled while queued"),
-            None => {}
-        }
-        is_expired.is_some()
+        let Some(reason) = self.skip_reason() else { return false };
+        let detail = match reason {
+            Reason::Expired => "the ask timed out while queued",
+            Reason::MailboxFull => "the actor is overloaded",
+            _ => "the ask was cancelled while queued",
+        };
+        self.reject(reason, detail);
+        true
     }
 
     /// Reports the message as a dead letter, because Python cannot decode the payload.

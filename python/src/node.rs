@@ -202,7 +202,9 @@ impl Node {
         let node = self.0.get()?;
         let _guard = runtime()?.enter();
         let wire_names = wire_names(&names);
-        let (inbox, mailbox) = Inbox::new(names, port, limits);
+        // The registration reports an invalid path.
+        let shedder = node.path(path).ok().map(|path| tellwire::node::LoadShedder::new(node, path));
+        let (inbox, mailbox) = Inbox::new(names, port, limits, shedder);
         let registration = node.registration(path).accept_encoded(wire_names, mailbox);
         registration.register().map_err(Failure::from)?;
         Ok(inbox)
@@ -220,7 +222,7 @@ impl Node {
         let node = self.0.get()?;
         let _guard = runtime()?.enter();
         let wire_names = wire_names(&names);
-        let (inbox, mailbox) = Inbox::new(names, port, limits);
+        let (inbox, mailbox) = Inbox::new(names, port, limits, None);
         // A kind with collections waits for its store, to check the type of their IDs.
         let (hosting, conversions) = py.detach(|| start_kind(node, kind, wire_names, mailbox))?;
         Ok((inbox, hosting, conversions))

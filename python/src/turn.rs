@@ -14,7 +14,7 @@ use tellwire::node::{Context, Delivery, EffectError, Encoded, Envelope, Received
 use tokio::sync::{oneshot, watch};
 
 use crate::actor::Sender;
-use crate::effect::{Effect, Message};
+use crate::effect::{Effect, Limit, Message};
 use crate::failure::Failure;
 use crate::letter::{Letter, WeakLetter};
 use crate::port::{Port, Success, run};
@@ -50,7 +50,7 @@ pub(crate) struct Turn {
 
 /// What a turn releases at its end, because Python may keep the object.
 struct OpenTurn {
-    done: oneshot::Sender<Result<Commit, String>>,
+    done: oneshot::Sender<Result<Commit, Rollback>>,
     task_ids: TaskIds,
     /// Present if the kind has collections.
     rows: Option<Arc<EncodedRows>>,
@@ -69,6 +69,19 @@ struct Commit {
     trace: Option<Headers>,
     /// The collections whose undecodable rows the handler has ignored.
     overlooked: Vec<String>,
+}
+
+/// The failure of a handler.
+struct Rollback {
+    error: String,
+    retry: Retry,
+}
+
+/// The retry that a failed attempt of a task has chosen.
+enum Retry {
+    WithBackoff,
+    After(Duration),
+    Never,
 }
 
 /// Ends the message of a turn that the entity service drops, for example at its timeout. Python
@@ -128,7 +141,15 @@ pub(crate) async fn run_turn(
     }
     let result = result.await;
     guard.letter = None;
-    let commit = result.map_err(|_| "the handler was interrupted".to_owned())??;
+    let result = result.map_err(|_| "the handler was interrupted".to_owned())?;
+    let commit = result.map_err(|Rollback { error, retry }| {
+        match retry {
+            Retry::WithBackoff => {}
+            Retry::After(delay) => cx.retry_after(delay),
+            Retry::Never => cx.give_up(),
+        }
+        error
+    })?;
     for collection in &commit.overlooked {
         cx.report_overlooked_rows(collection);
     }
@@ -181,8 +202,11 @@ impl Turn {
     }
 
     /// Returns the ID for a task, after `started` tasks of the same kind.
-    fn task_id(&self, kind: &str, started: u64) -> PyResult<String> {
-        let id = self.open.get()?.lock().as_ref().map(|open| open.task_ids.nth(kind, started));
+    fn task_id(&self, kind: &str, started: u64, limit: Option<Limit>) -> PyResult<String> {
+        let id = self.open.get()?.lock().as_ref().map(|open| match limit {
+            Some(limit) => open.task_ids.nth_limited(kind, started, &limit.into()),
+            None => open.task_ids.nth(kind, started),
+        });
         Ok(id.ok_or_else(|| Failure::new("Error", "the turn has ended"))?.to_string())
     }
 
@@ -268,7 +292,12 @@ impl Turn {
 
     /// Rolls the turn back.
     pub(crate) fn fail(&self, error: String) -> PyResult<()> {
-        self.end(|_| Err(error))
+        self.end(|_| Err(Rollback { error, retry: Retry::WithBackoff }))
+    }
+
+    /// Fails the attempt of a task, which is retried after `delay`, or never without one.
+    fn fail_attempt(&self, error: String, delay: Option<Duration>) -> PyResult<()> {
+        self.end(|_| Err(Rollback { error, retry: delay.map_or(Retry::Never, Retry::After) }))
     }
 }
 
@@ -285,7 +314,7 @@ impl Turn {
     }
 
     /// Sends the result, which is built from the collections with overlooked rows.
-    fn end(&self, result: impl FnOnce(Vec<String>) -> Result<Commit, String>) -> PyResult<()> {
+    fn end(&self, result: impl FnOnce(Vec<String>) -> Result<Commit, Rollback>) -> PyResult<()> {
         // The entity may have been interrupted in the meantime, and has then failed its message.
         let open = self.open.get()?.lock().take();
         if let Some(open) = open {

@@ -37,6 +37,7 @@ from tellwire._errors import (
 from tellwire._handlers import on
 from tellwire._handles import EntityType, TaskType
 from tellwire._kubernetes import Kubernetes
+from tellwire._limits import GiveUp, Limit, RetryAfter
 from tellwire._messages import message, model
 from tellwire._node import Node, Tls, before_fork, forked
 from tellwire._queries import Page
@@ -65,10 +66,12 @@ __all__ = [
     "FingerprintMismatch",
     "Full",
     "GaveUp",
+    "GiveUp",
     "Group",
     "GroupChange",
     "IndexBuilding",
     "Kubernetes",
+    "Limit",
     "Member",
     "MessageError",
     "NoContact",
@@ -85,6 +88,7 @@ __all__ = [
     "Reply",
     "ResolveError",
     "Result",
+    "RetryAfter",
     "RowPage",
     "Rows",
     "StartError",

@@ -24,6 +24,7 @@ from tellwire._errors import Error, MessageError, describe
 from tellwire._gate import Gate
 from tellwire._handlers import Shape, functions_of
 from tellwire._handles import Types
+from tellwire._limits import GiveUp, LimitFunction, RetryAfter
 from tellwire._messages import kind_of, kind_of_value, kinds_of
 from tellwire._outputs import check_output_type, warn_if_undeclared
 from tellwire._replies import GENERATORS
@@ -72,6 +73,8 @@ class KindOptions:
     readable: bool = False
     max_state_bytes: int | None = None
     editable: bool = False
+    limit: LimitFunction | None = None
+    stop_timeout: Seconds | None = None
 
     def __post_init__(self) -> None:
         if self.retry_delay is not None and not isinstance(self.retry_delay, (tuple, list)):
@@ -83,11 +86,13 @@ class KindOptions:
             "idle_after": self.idle_after,
             "turn_timeout": self.timeout,
             "keep_replies": self.keep_replies,
+            "stop_timeout": self.stop_timeout,
         }
         return {
             **vars(self),
             **{name: None if time is None else duration(time) for name, time in times.items()},
             "retry_delay": self.retry_delay and tuple(map(duration, self.retry_delay)),
+            "expects_limit": self.limit is not None,
         }
 
 
@@ -322,6 +327,10 @@ class _TurnCall(Call):
             self._refuse(error.reply)
         elif isinstance(error, asyncio.CancelledError) and is_open and not self._turn.is_awaited:
             pass  # The entity service has ended the turn and its ask, and reports the cause.
+        elif isinstance(error, (RetryAfter, GiveUp)) and self._kind.states is None:
+            self.letter.fail(describe(error))
+            delay = error.delay if isinstance(error, RetryAfter) else None
+            self._turn.fail_attempt(describe(error), delay)
         else:
             work = self._work()
             text = "actor handler failed in the %s `%s` with the key %r, on `%s`"

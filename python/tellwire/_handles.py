@@ -6,7 +6,7 @@ import functools
 import inspect
 import types
 import typing
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import (
     TYPE_CHECKING,
@@ -18,6 +18,8 @@ from typing import (
     TypeVar,
     overload,
 )
+
+from tellwire._limits import Limit, LimitFunction
 
 if TYPE_CHECKING:
     import typing_extensions
@@ -47,6 +49,7 @@ class Types(NamedTuple):
     state: Any = None
     message: Any = None
     reply: Any = None
+    limit: LimitFunction | None = None
 
 
 class EntityType(Generic[S, M, R]):
@@ -81,14 +84,18 @@ class TaskType(Generic[M, R]):
     the name:
 
         CHARGE = tellwire.TaskType[Pay, bool]("charge")
+
+    `limit` returns the `Limit` for an input. The entity that starts a task calls the function.
     """
 
-    def __init__(self, kind: str) -> None:
-        self.kind = kind
+    _limit: LimitFunction | None = None
+
+    def __init__(self, kind: str, *, limit: Callable[[M], Limit] | None = None) -> None:
+        self.kind, self._limit = kind, limit
 
     @functools.cached_property
     def _types(self) -> Types:
-        return Types(self.kind, True, None, *_arguments_of(self))
+        return Types(self.kind, True, None, *_arguments_of(self))._replace(limit=self._limit)
 
     def __repr__(self) -> str:
         return f"<TaskType {self.kind}>"

@@ -32,6 +32,7 @@ from tellwire._handles import (
     entity_types,
     task_types,
 )
+from tellwire._limits import LimitFunction
 from tellwire._outputs import OutputChecker
 from tellwire._port import wait_blocking
 from tellwire._states import IndexFunction
@@ -148,6 +149,8 @@ class HostingMethods(ABC):
         timeout: Seconds = 300.0,
         max_attempts: int | None = None,
         retry_delay: tuple[Seconds, Seconds] | None = None,
+        limit: LimitFunction | None = None,
+        stop_timeout: Seconds | None = None,
     ) -> TaskDecorator:
         """Return a decorator that makes this node run the tasks of a kind.
 
@@ -159,12 +162,21 @@ class HostingMethods(ABC):
 
         `store` must be that of the entities, and defaults to the node's `database`. `concurrency`
         is the number of tasks that run at once on this node: by default 256 for `async def`, and 8
-        threads for `def`. The other options and the errors are those of `entities`.
+        threads for `def`.
+
+        `limit` returns the `Limit` for an input, which holds across the cluster. The entity that
+        starts a task calls the function, so declare it on a `TaskType` if that entity runs in
+        another program. `stop_timeout` is the time for which a shutdown waits for running attempts,
+        by default half of its deadline. The other options and the errors are those of `entities`.
         """
         declared, chosen = task_types(kind), self._choose_store(store)
+        declared = declared._replace(limit=limit or declared.limit)
+        if declared.limit is not None and not callable(declared.limit):
+            raise TypeError("`limit` is a function of the input, such as `lambda _: Limit(…)`")
         options = KindOptions(
             declared.kind, chosen, role, concurrency, timeout, max_attempts, retry_delay
         )
+        options.limit, options.stop_timeout = declared.limit, stop_timeout
         names = caller_locals()
         return self._host(declared, lambda handler: TaskKind(options, handler, names))
 
@@ -212,6 +224,10 @@ class HostingMethods(ABC):
         if not isinstance(actor, HostedKind) or actor.hosting is None:
             raise Error(f"this call requires a running host of the kind `{kind}`")
         return actor.hosting
+
+    def _task_limit(self, kind: str) -> LimitFunction | None:
+        actor = self._actors.get(f"/entity/{kind}")
+        return actor.kind.limit if isinstance(actor, HostedKind) else None
 
     def _choose_store(
         self, store: str | os.PathLike[str] | Literal[False] | None

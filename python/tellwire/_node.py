@@ -89,6 +89,8 @@ class Node(HostingMethods, QueryMethods):
             The limit also applies to an index or upgrade function outside a turn, and to a kind
             whose threads have all exceeded its `timeout`. An `async def` handler of a kind that
             still runs this long after its cancellation no longer counts towards `concurrency`.
+        shutdown_deadline: The time, in seconds, that a shutdown may take: at the end of `async with`
+            or `with`, and wherever `deadline` is not passed.
     """
 
     def __init__(
@@ -116,7 +118,9 @@ class Node(HostingMethods, QueryMethods):
         page: str | None = None,
         messages: Iterable[Any] | None = None,
         stall_timeout: float | None = 30.0,
+        shutdown_deadline: float = 20.0,
     ) -> None:
+        self._shutdown_deadline = _checked_deadline(shutdown_deadline)
         if stall_timeout is not None and not stall_timeout > 0:
             raise ValueError(f"invalid stall_timeout {stall_timeout}; expected more than 0 seconds")
         self._stall_timeout = time_limit(stall_timeout)
@@ -354,7 +358,7 @@ class Node(HostingMethods, QueryMethods):
 
     # Lifecycle
 
-    def run(self, deadline: float = 20.0) -> None:
+    def run(self, deadline: float | None = None) -> None:
         """Start the node on a new event loop, and block until SIGTERM, Ctrl-C or `stop`.
 
         The node then shuts down as described in `shutdown`, within `deadline` seconds. If a handler
@@ -371,12 +375,13 @@ class Node(HostingMethods, QueryMethods):
         if _has_loop():
             text = "an event loop is already running; call `await node.start()` instead"
             raise RuntimeError(text)
+        deadline = self._deadline(deadline)
         with self._watch(deadline):
             asyncio.run(self._run(deadline))
         if self._has_unfinished_work:
             raise SystemExit(1)
 
-    async def serve(self, deadline: float = 20.0) -> bool:
+    async def serve(self, deadline: float | None = None) -> bool:
         """Run the node on the current event loop like `run`, until SIGTERM, Ctrl-C or `stop`.
 
         The node may already be started. Cancelling the call also shuts the node down. Return
@@ -386,15 +391,16 @@ class Node(HostingMethods, QueryMethods):
             StartError: The node could not start.
             ValueError: `deadline` is not between zero and a year.
         """
+        deadline = self._deadline(deadline)
         with self._watch(deadline):
             await self._run(deadline)
         return not self._has_unfinished_work
 
+    def _deadline(self, deadline: float | None) -> float:
+        return self._shutdown_deadline if deadline is None else deadline
+
     def _watch(self, deadline: float) -> Watchdog:
-        if not 0 <= deadline <= _MAX_DEADLINE_SECONDS:
-            raise ValueError(
-                f"invalid deadline {deadline}; expected 0 to {_MAX_DEADLINE_SECONDS} seconds"
-            )
+        _checked_deadline(deadline)
         self._watchdog = Watchdog(deadline, lambda: self._shutdown_from_watchdog(deadline))
         return self._watchdog
 
@@ -505,7 +511,7 @@ class Node(HostingMethods, QueryMethods):
         self._native, self._tracing = native, _tracing.start()
         _started.add(self)
 
-    async def shutdown(self, deadline: float = 20.0) -> None:
+    async def shutdown(self, deadline: float | None = None) -> None:
         """Finish queued work, send pending replies and leave the cluster.
 
         The shutdown is limited to `deadline` seconds, and actors get 70% of this time. Unfinished
@@ -514,6 +520,7 @@ class Node(HostingMethods, QueryMethods):
         """
         if self._native is None:
             return
+        deadline = self._deadline(deadline)
         native, limit = self._native, timedelta(seconds=deadline)
         with self._draining(deadline):
             report = await wait(lambda port: native.shutdown(port, limit))
@@ -528,10 +535,11 @@ class Node(HostingMethods, QueryMethods):
             except Exception:
                 _logger.exception("stop hook failed")
 
-    def shutdown_blocking(self, deadline: float = 20.0) -> None:
+    def shutdown_blocking(self, deadline: float | None = None) -> None:
         """Shut the node down like `shutdown`, but block the calling thread and skip the hooks."""
         if self._native is None:
             return
+        deadline = self._deadline(deadline)
         native, limit = self._native, timedelta(seconds=deadline)
         with self._draining(deadline):
             report = wait_blocking(lambda port: native.shutdown(port, limit))
@@ -737,6 +745,13 @@ class Node(HostingMethods, QueryMethods):
 def _call_soon(loop: asyncio.AbstractEventLoop, callback: Callable[[], None]) -> None:
     if not loop.is_closed():
         loop.call_soon_threadsafe(callback)
+
+
+def _checked_deadline(deadline: float) -> float:
+    if not 0 <= deadline <= _MAX_DEADLINE_SECONDS:
+        text = f"invalid deadline {deadline}; expected 0 to {_MAX_DEADLINE_SECONDS} seconds"
+        raise ValueError(text)
+    return deadline
 
 
 def _has_loop() -> bool:

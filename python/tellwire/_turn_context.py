@@ -15,7 +15,16 @@ from tellwire._context import MessageContext
 from tellwire._entity_ref import Entity
 from tellwire._errors import Error, MessageError
 from tellwire._gate import checkpoint
-from tellwire._handles import EntityType, M, TaskType, handle_types, split_reply_type, task_types
+from tellwire._handles import (
+    EntityType,
+    M,
+    TaskType,
+    Types,
+    handle_types,
+    split_reply_type,
+    task_types,
+)
+from tellwire._limits import Limit
 from tellwire._messages import kind_of
 from tellwire._native import Effect
 from tellwire._port import wait
@@ -118,7 +127,8 @@ class TaskContext(TurnContext):
     @property
     def token(self) -> int:
         """An idempotency key of 128 bits, which is the same for all attempts of the task."""
-        return int(self._turn.key, 16)
+        stored = self._turn.stored
+        return Reminder(*stored).token if stored else int(self._turn.key, 16)
 
     @property
     def attempt(self) -> int:
@@ -239,18 +249,24 @@ class EntityContext(TurnContext):
         effect = Effect.request(*_names(to), encode_checked(message), self._own(then))
         self._durable("requests").append(effect)
 
-    def start_task(self, kind: TaskType[M, Any] | str, message: M, *, then: object) -> str:
+    def start_task(
+        self, kind: TaskType[M, Any] | str, message: M, *, then: object, limit: Limit | None = None
+    ) -> str:
         """Start a task once this turn is committed, and return its ID for `cancel_task`.
 
-        `kind` is a name, or a `TaskType`, with which type checkers check the input.
+        `kind` is a name, or a `TaskType`, with which type checkers check the input. `limit` takes
+        the place of the limit that the `TaskType`, or the kind on this node, declares.
 
         When the task ends, this entity receives the continuation `then` exactly once, and reads the
-        output with `outcome`. The ID is `kind/token`, with the task's token in hexadecimal.
+        output with `outcome`. The ID is `kind/token`, with the task's token in hexadecimal, or
+        `kind/limit/key/token` for a task with a limit.
         """
-        effects, kind = self._durable("tasks"), task_types(kind).kind
+        effects, declared = self._durable("tasks"), task_types(kind)
+        kind, limit = declared.kind, limit or self._declared_limit(declared, message)
+        fields = None if limit is None else limit._for_extension()
         started = self._started_tasks = self._started_tasks or Counter()
-        task = self._turn.task_id(kind, started[kind])
-        effects.append(Effect.start_task(task, encode_checked(message), self._own(then)))
+        task = self._turn.task_id(kind, started[kind], fields)
+        effects.append(Effect.start_task(task, encode_checked(message), self._own(then), fields))
         started[kind] += 1
         return task
 
@@ -294,6 +310,14 @@ class EntityContext(TurnContext):
         rows, use `Rows.clear` instead.
         """
         self._open_effects().append(Effect.forget())
+
+    def _declared_limit(self, declared: Types, message: object) -> Limit | None:
+        function = declared.limit or self._actor.node._task_limit(declared.kind)
+        if function is None:
+            return None
+        if not isinstance(limit := function(message), Limit):
+            raise TypeError(f"the `limit` of `{declared.kind}` must return a `tellwire.Limit`")
+        return limit
 
     def _turn_objects(self) -> TurnObjects:
         self._objects = self._objects or TurnObjects()

@@ -1,6 +1,6 @@
 //! Admin queries for entities: statistics per kind, and the location of an entity.
 
-use super::report::{EntitiesReport, StoredCounts};
+use super::report::{BusyKeyReport, EntitiesReport, StoredCounts};
 use crate::event::OneLine;
 use crate::node::{Node, RemoteRef};
 use crate::service::entity::metrics::{self, KindMetrics};
@@ -17,6 +17,11 @@ pub(super) fn list(node: &Node) -> Vec<EntitiesReport> {
         waiting: metrics.buffered as u64,
         unknown_outcomes: metrics.unknown_outcomes,
         observed_keys: metrics.observed_keys as u64,
+        busiest_keys: Vec::from_iter(metrics.busiest_keys.into_iter().map(|busy| BusyKeyReport {
+            key: OneLine(busy.key).to_string(),
+            queued: busy.queued as u64,
+            refused: busy.refused,
+        })),
         stored: metrics.stored.map(|stored| StoredCounts {
             delivered: stored.delivered,
             lateness_ms: stored.lateness_ms,

@@ -72,8 +72,8 @@ pub use self::entities::entity_at;
 pub use self::recording::Direction as Way;
 pub use self::recording::{Direction, MessageKind, RecordedMessage, Recording, RecordingHead};
 pub use self::report::{
-    Counts, DowningReport, EntitiesReport, GroupReport, LinkReport, MemberReport, NodeReport,
-    ParkedReport, PendingReport, Recent, RecentEntry, StoredCounts,
+    BusyKeyReport, Counts, DowningReport, EntitiesReport, GroupReport, LinkReport, MemberReport,
+    NodeReport, ParkedReport, PendingReport, Recent, RecentEntry, StoredCounts,
 };
 pub use self::states::{
     ListedRow, ListedState, RowFilter, RowListing, StateFilter, StateListing, StateReport,

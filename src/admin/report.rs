@@ -219,6 +219,23 @@ pub struct EntitiesReport {
     /// store or has found parked messages, and for a node of an earlier version.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stored: Option<StoredCounts>,
+    /// Up to five entities on the node that have long queues or have recently refused messages,
+    /// starting with the longest queue.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub busiest_keys: Vec<BusyKeyReport>,
+}
+
+/// An entity that has a long queue, or has recently refused messages.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct BusyKeyReport {
+    /// The key of the entity.
+    pub key: String,
+    /// The number of messages in the entity's queue.
+    pub queued: u64,
+    /// The number of messages that the entity has refused since it became overloaded.
+    pub refused: u64,
 }
 
 /// A node's metrics for the stored messages of an entity kind: its reminders and posts.

@@ -412,7 +412,7 @@ impl RemoteRef {
         let limit = self.core.settings.outbox.max_asks;
         let asks = &self.peer.asks;
         let deadline = deadline_after(wait);
-        let opened = asks.open(self.path.shared_local(), completion, deadline);
+        let opened = asks.open(self.path.shared_local(), self.key(), completion, deadline);
         let opened = opened.ok_or(AskError::TooManyAsks { limit })?;
         if opened.is_unwatched {
             self.core.tasks.spawn_detached(watch(asks));

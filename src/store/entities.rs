@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::indexes::{PageQuery, PageResult};
 use super::layouts::StoredLayout;
-use super::pending::{DueRows, PendingChange, Timed};
+use super::pending::{DueQuery, DueRows, PendingChange, Timed};
 use super::receipts::{ReceiptQuery, StoredReplies};
 use super::{Outcome, Store, StoreError, WriteOp};
 use crate::format;
@@ -68,16 +68,9 @@ impl Store {
         Ok(state)
     }
 
-    /// Returns the due messages of an entity. A store with a clock ignores `now`.
-    pub(crate) async fn due_rows(
-        &self,
-        kind: &Arc<str>,
-        key: &Arc<str>,
-        posts_after: u64,
-        now: u64,
-    ) -> Result<Timed<DueRows>, StoreError> {
-        let read = self.session().due_rows(Arc::clone(kind), Arc::clone(key), posts_after, now);
-        let mut due = read.await?;
+    /// Returns the due messages of an entity.
+    pub(crate) async fn due_rows(&self, query: DueQuery) -> Result<Timed<DueRows>, StoreError> {
+        let mut due = self.session().due_rows(query).await?;
         self.add_layouts(due.value.rows.iter_mut().map(|row| &mut row.format).collect()).await?;
         Ok(due)
     }

@@ -128,6 +128,19 @@ pub(crate) struct Horizon {
     pub(super) next: Option<(u64, u64)>,
 }
 
+/// A query for the [`DueRows`] of one entity.
+#[derive(Debug, Clone)]
+pub(crate) struct DueQuery {
+    pub(crate) kind: Arc<str>,
+    pub(crate) key: Arc<str>,
+    /// The ID after which to read immediate rows.
+    pub(crate) posts_after: u64,
+    /// The IDs of the rows that are skipped.
+    pub(crate) except: Vec<u64>,
+    /// The current time, which a store with a clock ignores.
+    pub(crate) now: u64,
+}
+
 /// The earliest due rows of one entity: up to [`MAX_ROWS`] immediate rows and as many timed rows.
 /// Each of the two lists ends early once it holds [`MAX_ROW_BYTES`].
 #[derive(Debug, Default)]
@@ -252,6 +265,8 @@ pub(super) fn bucket_of(key: &str) -> u16 {
 pub(crate) const BUCKET_SHIFT: u32 = 6;
 /// The due time of a post that has not been attempted.
 pub(crate) const IMMEDIATE: u64 = 0;
+/// The due time of a row that precedes all other timed rows of its entity.
+pub(crate) const URGENT: u64 = IMMEDIATE + 1;
 /// The due time of a parked row: the largest `bigint`.
 pub(crate) const PARKED: u64 = i64::MAX.unsigned_abs();
 /// The takeovers of a reminder that gets one more trial after it has crashed its hosts.

@@ -31,6 +31,7 @@ mod limits;
 mod malformed;
 mod operations;
 mod order;
+mod overload;
 mod partitioned;
 mod poison;
 #[expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
@@ -57,6 +58,7 @@ mod store_copy;
 #[expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 mod store_fixtures;
 mod switchover;
+mod task_limits;
 mod timeouts;
 mod timers;
 mod transfers;

@@ -97,6 +97,7 @@ const NODE_LAYERS: &[(&str, u8)] = &[
     ("stateful", 15),
     ("mod", 16),
     ("hooks", 17),
+    ("load_shedder", 17),
     ("restarting", 17),
     ("signals", 17),
     ("builder", 18),

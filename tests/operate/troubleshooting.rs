@@ -156,6 +156,32 @@ async fn repeated_restarts_are_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn hot_key_is_named_by_explain_top_and_the_dashboard() {
+    let shop = Shop::start(2, |_, builder| builder).await;
+    shop.when_up(2).await;
+    let stall = async |_: &mut u32, count: u32, cx: &mut Context| {
+        drop(cx.reply(&count));
+        if count > 0 {
+            std::future::pending::<()>().await;
+        }
+    };
+    shop.nodes[1].entities_with("room", 0, stall).mailbox_capacity(12).start().unwrap();
+    let key = "<b>lobby</b>";
+    let room = shop.nodes[0].entity("room", key);
+    within(room.ask::<u32, u32>(&0, std::time::Duration::from_secs(60))).await.unwrap();
+    for _ in 0..20 {
+        room.tell(&1_u32).unwrap();
+    }
+    let address = shop.address(0);
+    let overloaded = problem(Code::EntityOverloaded).about("room").mentioning(key);
+    overloaded.mentioning("queued messages: 12").wait_among(["-n", &address, "explain"]).await;
+    assert_dashboard_shows(&shop, 0, &["Busiest entities", key]).await;
+    let top = text(&tellwire(&["-n", &address, "top", "--rounds", "1"]).await.stdout);
+    let row = Vec::from_iter(top.lines().last().unwrap().split_whitespace());
+    assert_eq!(row[..4], ["room", key, &shop.address(1), "12"], "{top}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn stalled_journal_consumers_are_reported_with_their_backlog() {
     let shop = Shop::start(1, |_, builder| builder).await;
     let node = &shop.nodes[0];

@@ -148,6 +148,9 @@ codes! {
     StoreUpkeepFailed "store.upkeep_failed" "background maintenance of the store failed",
     MessageGuessed "message.guessed" "value of another build is read by a guess",
     ActorRestarting "actor.restarting" "actor restarts repeatedly",
+    ActorOverloaded "actor.overloaded" "actor is overloaded, and refuses asks",
+    EntityOverloaded "entity.overloaded" "entity receives more messages than it can handle",
+    EntityLimitIgnored "entity.limit_ignored" "tasks run without their limit",
 }
 
 impl Code {

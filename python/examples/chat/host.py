@@ -35,6 +35,7 @@ class Job:
     conversation: str
     number: int
     prompt: Prompt
+    user: str = ""
 
 
 @tellwire.message("chat.v1.Answered")
@@ -56,7 +57,8 @@ class Conversations:
         if recent.undecodable:
             logging.warning("the prompt lacks earlier exchanges that cannot be decoded")
         history = [(each.question, each.answer) for _, each in recent.entries if each.answer]
-        job = Job(cx.key, state.number, Prompt(question.text, question.max_tokens, history=history))
+        prompt = Prompt(question.text, question.max_tokens, history=history)
+        job = Job(cx.key, state.number, prompt, question.user)
         cx.request(node.entity(BUDGET, question.user), Charge(), then=job)
         state.latest = Exchange(question.text)
         return Ok(state.number)
@@ -115,7 +117,14 @@ async def budget(state: Budget, _: Charge) -> bool:
     return True
 
 
-@node.task("answer", concurrency=16, timeout=900, max_attempts=30)
+def share_of_model(job: Job) -> tellwire.Limit:
+    """Keep a user with many conversations from taking all workers, on however many hosts."""
+    return tellwire.Limit(job.user, concurrency=2, rate=(60, 60))
+
+
+@node.task(
+    "answer", concurrency=16, limit=share_of_model, timeout=900, stop_timeout=2, max_attempts=30
+)
 async def answer(job: Job) -> str:
     conversation, text = node.entity(ANSWERING, job.conversation), ""
     async for token in node.group("generators").ask_stream(job.prompt, Token, timeout=None):

@@ -195,6 +195,15 @@ function showShards({ seen }) {
   }));
 }
 
+function showBusiestKeys({ seen }) {
+  const keys = seen.flatMap((member) => member.entities.flatMap(({ kind, busiest_keys = [] }) =>
+    busiest_keys.map((busy) => ({ ...busy, kind, node: hostPort(member.by) }))));
+  keys.sort((left, right) => right.queued - left.queued || right.refused - left.refused);
+  fillTable("busiest-keys", keys.slice(0, 10).map((busy) => [
+    busy.kind, busy.key, busy.node, numberCell(busy.queued), numberCell(busy.refused, busy.refused > 0),
+  ]));
+}
+
 // Shows a row for each kind that has used reminders or posts. Older nodes report no such counts.
 function showStoredMessages({ seen }) {
   const reports = seen.flatMap((member) => member.entities).filter((report) => Object.values(report.stored ?? {}).some(Boolean));
@@ -266,6 +275,7 @@ function show(overview) {
   showHealth(overview);
   showMembers(overview);
   showShards(overview);
+  showBusiestKeys(overview);
   showStoredMessages(overview);
   showStateLinks(overview);
   showStores(overview);

@@ -1,17 +1,18 @@
-//! `tellwire top`: a live view of each member's metrics.
+//! `tellwire top`: a live view of each member's metrics, and of the busiest entities.
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
-use tellwire::admin::{Admin, AdminError, Counts};
+use tellwire::admin::{Admin, AdminError, BusyKeyReport, Counts};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::connection::Connection;
 use crate::error::CliError;
-use crate::output::{json, table};
+use crate::output::{json, line, table};
 
 /// A member's metrics in a single refresh.
 #[derive(Default, Serialize)]
@@ -25,9 +26,18 @@ struct Row {
     waiting_asks: Option<u64>,
     round_trip_ms: Option<f64>,
     dead_letters: Option<u64>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    busiest_keys: Vec<BusyKey>,
     /// The error, if the member did not answer.
     #[serde(rename = "trouble")]
     error: Option<String>,
+}
+
+#[derive(Serialize)]
+struct BusyKey {
+    kind: String,
+    #[serde(flatten)]
+    queue: BusyKeyReport,
 }
 
 /// A member's counters, and the time at which they arrived.
@@ -35,6 +45,7 @@ struct Answer {
     node: String,
     received_at: Instant,
     counts: Result<Counts, AdminError>,
+    busiest_keys: Vec<BusyKey>,
 }
 
 pub(crate) async fn top(
@@ -50,12 +61,12 @@ pub(crate) async fn top(
         ticks.tick().await;
         round += 1;
         let mut rows = Vec::new();
-        for Answer { node, received_at, counts } in query_all(connection).await? {
+        for Answer { node, received_at, counts, busiest_keys } in query_all(connection).await? {
             rows.push(match counts {
                 Ok(counts) => {
                     let row = row(&node, &counts, received_at, previous.get(&node));
                     previous.insert(node, (received_at, counts));
-                    row
+                    Row { busiest_keys, ..row }
                 }
                 Err(error) => Row { error: Some(error.to_string()), node, ..Row::default() },
             });
@@ -73,8 +84,9 @@ async fn query_all(connection: &Connection) -> Result<Vec<Answer>, CliError> {
     let mut spawn_query = |node: &str, admin: Admin| {
         let node = node.to_owned();
         queries.spawn(async move {
-            let counts = admin.counts().await;
-            Answer { node, received_at: Instant::now(), counts }
+            let counts = async { (admin.counts().await, Instant::now()) };
+            let ((counts, received_at), busiest_keys) = tokio::join!(counts, busiest_keys(&admin));
+            Answer { node, received_at, counts, busiest_keys }
         });
     };
     for member in report.members.iter().filter(|member| member.is_reachable).take(MAX_MEMBERS) {
@@ -91,6 +103,16 @@ async fn query_all(connection: &Connection) -> Result<Vec<Answer>, CliError> {
         answers.extend(answer.ok());
     }
     Ok(answers)
+}
+
+/// Returns no keys for a member that cannot list its entities, whose counts still matter.
+async fn busiest_keys(admin: &Admin) -> Vec<BusyKey> {
+    let mut keys = Vec::new();
+    for report in admin.entities().await.unwrap_or_default() {
+        let with_kind = |queue| BusyKey { kind: report.kind.clone(), queue };
+        keys.extend(report.busiest_keys.into_iter().map(with_kind));
+    }
+    keys
 }
 
 fn row(
@@ -120,7 +142,7 @@ fn row(
         waiting_asks: Some(current.waiting_asks),
         round_trip_ms: current.slowest_round_trip_ms,
         dead_letters: Some(current.dead_letters.values().sum()),
-        error: None,
+        ..Row::default()
     }
 }
 
@@ -157,8 +179,27 @@ fn print_rows(rows: &[Row]) -> Result<(), CliError> {
         ">DEAD LETTERS",
         "",
     ];
-    table(&headings, &rows.iter().map(cells).collect::<Vec<_>>())
+    table(&headings, &rows.iter().map(cells).collect::<Vec<_>>())?;
+    print_busiest_keys(rows)
 }
 
+fn print_busiest_keys(rows: &[Row]) -> Result<(), CliError> {
+    let keys = rows.iter().flat_map(|row| row.busiest_keys.iter().map(|busy| (&row.node, busy)));
+    let mut keys = Vec::from_iter(keys);
+    if keys.is_empty() {
+        return Ok(());
+    }
+    keys.sort_by_key(|(_, busy)| Reverse((busy.queue.queued, busy.queue.refused)));
+    let cells = |(node, BusyKey { kind, queue }): (&String, &BusyKey)| {
+        let counts = [queue.queued, queue.refused].map(|count| count.to_string());
+        Vec::from_iter([kind, &queue.key, node].into_iter().cloned().chain(counts))
+    };
+    line("")?;
+    let cells = Vec::from_iter(keys.into_iter().take(MAX_KEYS).map(cells));
+    table(&["KIND", "BUSIEST KEY", "NODE", ">QUEUED", ">REFUSED"], &cells)
+}
+
+/// The number of entities that the table shows.
+const MAX_KEYS: usize = 10;
 /// The maximum number of members queried per refresh.
 const MAX_MEMBERS: usize = 200;

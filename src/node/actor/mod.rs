@@ -37,6 +37,7 @@ use self::task::{Task, Tick};
 use self::timers::TimerDecoder;
 use crate::codec::RemoteMessage;
 use crate::node::core::Core;
+use crate::node::diagnostics::OverloadReports;
 use crate::node::gate::{Pass, PassSlot};
 use crate::node::mailbox::WhenFull;
 use crate::node::mailbox::access::Peers;
@@ -45,6 +46,7 @@ use crate::node::mailbox::decode::Convert;
 use crate::node::mailbox::directory::RegisterError;
 use crate::node::mailbox::paused::Paused;
 use crate::node::mailbox::route::{Acceptor, inbox_acceptor};
+use crate::node::peer::reply_to::shedding::Shedding;
 use crate::path::ActorPath;
 
 /// An actor that handles messages of type `M` sequentially.
@@ -346,6 +348,8 @@ impl<T: Send + 'static, A: Actor<T>> ActorBuilder<T, A> {
             actor,
             inbox,
             paused: Paused::new(),
+            shedding: Shedding::default(),
+            overload_reports: OverloadReports::default(),
             is_handling: false,
             has_handled: false,
             restarts,

@@ -13,11 +13,13 @@ use super::timers::{TimerDecoder, Timers};
 use super::{Actor, Context, StopSignal};
 use crate::event::{DeadLetter, NodeEvent, Reason};
 use crate::node::clock::sleep_until;
+use crate::node::diagnostics::OverloadReports;
 use crate::node::mailbox::bounded::Inbox;
 use crate::node::mailbox::directory::{MessageOrigin, RegistrationGuard, RegistrationState};
 use crate::node::mailbox::paused::Paused;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::mailbox::{Delivery, Envelope};
+use crate::node::peer::reply_to::shedding::{Shedding, Verdict};
 use crate::node::schedule::cancellation::cancelled;
 use crate::node::schedule::coop_budget::{CoopBudget, track_pending};
 use crate::node::schedule::panics::panics;
@@ -28,6 +30,8 @@ pub(super) struct Task<T, A> {
     pub(super) inbox: Inbox<T>,
     /// The messages of peers that have too many unread replies.
     pub(super) paused: Paused<T>,
+    pub(super) shedding: Shedding,
+    pub(super) overload_reports: OverloadReports,
     pub(super) context: Context,
     pub(super) decoders: Vec<TimerDecoder<T>>,
     pub(super) tick: Tick,
@@ -158,7 +162,10 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
                 };
                 match refill {
                     Refill::Ended => break,
-                    Refill::Waited => budget = CoopBudget::default(),
+                    Refill::Waited => {
+                        budget = CoopBudget::default();
+                        self.shedding.reset();
+                    }
                     Refill::Ready => {}
                 }
                 continue;
@@ -237,7 +244,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
             return self.pop_while_paused(message);
         }
         let envelope = self.inbox.pop(message)?;
-        if envelope.is_paused() || envelope.is_cancelled() {
+        if envelope.is_paused() || !envelope.is_clear(&self.shedding) {
             return Some(self.screen(envelope, message));
         }
         Some(envelope)
@@ -249,7 +256,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         if let Some(resumed) = self.paused.pop() {
             // The envelope of a resumed message already contains the route.
             self.inbox.take_source_of_last();
-            return Some(unless_cancelled(resumed, message));
+            return Some(self.admit(resumed, message));
         }
         let envelope = self.inbox.pop(message)?;
         Some(self.screen(envelope, message))
@@ -263,9 +270,27 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         envelope.source = envelope.source.or(self.inbox.take_source_of_last());
         let has_capacity = |peer: &_| self.context.core.may_hold_more(peer);
         match self.paused.admit(Delivery::new(decoded, envelope), has_capacity) {
-            Some(delivery) => unless_cancelled(delivery, message),
+            Some(delivery) => self.admit(delivery, message),
             None => Envelope::default(),
         }
+    }
+
+    /// Moves the message of `delivery` into `message` and returns its envelope, unless the message
+    /// is an ask that is skipped or shed.
+    fn admit(&mut self, mut delivery: Delivery<T>, message: &mut Option<T>) -> Envelope {
+        let Context { core, path, .. } = &self.context;
+        match delivery.envelope.judge(&mut self.shedding, core.settings.inbound.shed_asks) {
+            Verdict::Run => {
+                *message = Some(delivery.message);
+                return delivery.envelope;
+            }
+            Verdict::Skip => delivery.envelope.skip(),
+            Verdict::Shed => {
+                self.overload_reports.report(core.diagnostics(), path, || self.inbox.queued());
+                delivery.envelope.reject(Reason::MailboxFull);
+            }
+        }
+        Envelope::default()
     }
 
     /// Waits for more messages from the mailbox, or until a paused message may be handled.
@@ -383,17 +408,6 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
             source.reject(error, Envelope::default());
         }
     }
-}
-
-/// Moves the message of `delivery` into `message` and returns its envelope, or skips a cancelled
-/// ask.
-fn unless_cancelled<T>(delivery: Delivery<T>, message: &mut Option<T>) -> Envelope {
-    if delivery.envelope.is_cancelled() {
-        delivery.envelope.skip();
-        return Envelope::default();
-    }
-    *message = Some(delivery.message);
-    delivery.envelope
 }
 
 /// The result of refilling the actor's queue.

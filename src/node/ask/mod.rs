@@ -13,6 +13,7 @@
 //! ```
 
 pub(crate) mod reply_slot;
+mod reserve;
 pub(crate) mod unanswered;
 
 use std::borrow::Cow;
@@ -27,6 +28,7 @@ use std::time::Instant;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use self::reserve::Reserve;
 use crate::codec::{CodecEntry, DecodeError, RemoteMessage, decode_reply};
 use crate::event::Reason;
 use crate::format::Described;
@@ -92,7 +94,7 @@ impl<'a> EncodedReply<'a> {
     }
 }
 
-/// The pending asks to a peer, at most `limit` at a time.
+/// The pending asks to a peer: at most `limit` at a time, and a [reserve](Reserve).
 #[derive(Debug)]
 pub(crate) struct Asks {
     inner: Mutex<AskTable>,
@@ -113,6 +115,7 @@ pub(crate) struct Opened {
 #[derive(Debug, Default)]
 struct AskTable {
     pending: HashMap<u64, PendingAsk, BuildHasherDefault<CorrelationHasher>>,
+    reserve: Reserve,
     last_correlation: u64,
     /// The deadlines of pending asks and, until they are pruned, of completed asks.
     deadlines: BinaryHeap<Reverse<(Instant, u64)>>,
@@ -148,20 +151,22 @@ impl Asks {
         Self { inner: Mutex::new(inner), limit, earlier_deadline: Arc::default() }
     }
 
-    /// Registers an ask to `target` that times out at `deadline`. Returns `None` if too many asks
-    /// are pending.
+    /// Registers an ask that times out at `deadline`, to the actor `target` or to its entity `key`.
+    /// Returns `None` if too many asks are pending.
     pub(crate) fn open(
         &self,
         target: Arc<str>,
+        key: Option<&str>,
         completion: Arc<dyn Completion>,
         deadline: Instant,
     ) -> Option<Opened> {
         let mut inner = self.inner.lock();
-        if inner.pending.len() >= self.limit {
+        let correlation = inner.last_correlation.wrapping_add(1);
+        let is_full = inner.pending.len() - inner.reserve.len() >= self.limit;
+        if is_full && !inner.reserve.admit(correlation, (&target, key), self.limit) {
             return None;
         }
-        inner.last_correlation = inner.last_correlation.wrapping_add(1);
-        let correlation = inner.last_correlation;
+        inner.last_correlation = correlation;
         let ask = PendingAsk { target, completion, position: None, has_reply: false };
         inner.pending.insert(correlation, ask);
         inner.add_deadline(deadline, correlation);
@@ -203,6 +208,7 @@ impl Asks {
         let mut inner = self.inner.lock();
         inner.next_check = None;
         inner.deadlines.clear();
+        inner.reserve = Reserve::default();
         let failed = Answer::Failed(Reason::NodeStopped);
         let pending = std::mem::take(&mut inner.pending);
         for ask in pending.values() {
@@ -249,6 +255,7 @@ impl Asks {
     pub(crate) fn cancel(&self, correlation: u64) -> bool {
         let mut inner = self.inner.lock();
         let cancelled = inner.pending.remove(&correlation);
+        inner.reserve.release(correlation);
         let sent = cancelled.as_ref().filter(|ask| ask.position.is_some());
         if let Some(ask) = sent {
             inner.unanswered.record_cancelled(&ask.target);
@@ -356,6 +363,7 @@ impl AskTable {
     /// Removes an ask and counts its outcome.
     fn remove(&mut self, correlation: u64, answer: Answer<'_>) -> Option<PendingAsk> {
         let ask = self.pending.remove(&correlation)?;
+        self.reserve.release(correlation);
         self.unanswered.record(&ask.target, answer);
         Some(ask)
     }
@@ -448,7 +456,7 @@ mod tests {
     impl Asks {
         /// Registers an ask without a deadline task, and returns its correlation number.
         fn open_unwatched(&self, completion: Arc<dyn Completion>) -> u64 {
-            self.open("/user/a".into(), completion, now() + WAIT).unwrap().correlation
+            self.open("/user/a".into(), None, completion, now() + WAIT).unwrap().correlation
         }
     }
 
@@ -503,9 +511,26 @@ mod tests {
         let inside = Arc::clone(&held);
         let correlation =
             asks.open_unwatched(Arc::new(move |_: Answer<'_>| assert_eq!(*inside, ())));
-        assert!(asks.open("/user/a".into(), Arc::new(|_: Answer<'_>| {}), now()).is_none());
+        assert!(asks.open("/user/a".into(), None, Arc::new(|_: Answer<'_>| {}), now()).is_none());
         asks.cancel(correlation);
         assert_eq!(Arc::strong_count(&held), 1);
+    }
+
+    #[test]
+    fn full_table_has_a_reserve_for_other_targets() {
+        let asks = Asks::new(256, 0);
+        let open =
+            |key| asks.open("/entity/a".into(), Some(key), Arc::new(|_: Answer<'_>| {}), now());
+        let fill = |key| Vec::from_iter(std::iter::from_fn(|| open(key)));
+        assert_eq!(fill("hot").len(), 256 + 16);
+        let calm = fill("calm");
+        assert_eq!((calm.len(), fill("third").len()), (16, 0));
+        asks.cancel(calm[0].correlation);
+        asks.complete(calm[1].correlation, REPLY);
+        assert_eq!((fill("hot").len(), fill("third").len()), (0, 2));
+        // A slot below the limit is free for any target, however full the reserve is.
+        asks.cancel(1);
+        assert_eq!(fill("hot").len(), 1);
     }
 
     #[derive(Debug, PartialEq, Eq)]
@@ -527,7 +552,7 @@ mod tests {
             };
             tx.send(outcome).unwrap();
         });
-        (rx, asks.open("/user/a".into(), completion, now() + wait).unwrap())
+        (rx, asks.open("/user/a".into(), None, completion, now() + wait).unwrap())
     }
 
     #[tokio::test(start_paused = true)]

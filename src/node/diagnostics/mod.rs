@@ -5,11 +5,13 @@
 
 mod guesses;
 mod handshake;
+mod overload;
 mod registry;
 mod unguarded;
 mod unreadable;
 
 pub(crate) use self::handshake::{Caller, HandshakeFailure};
+pub(crate) use self::overload::OverloadReports;
 #[cfg(feature = "admin")]
 pub(crate) use self::registry::MAX_PER_ORIGIN;
 pub(crate) use self::registry::Registry;

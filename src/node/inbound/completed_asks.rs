@@ -128,7 +128,7 @@ mod tests {
         let answer_two = |completed: &mut CompletedAsks| {
             for _ in 0..2 {
                 let ask = Arc::new(TestAsk(Arc::clone(&counter).into()));
-                let opened = peer.asks.open("/user/a".into(), ask, now()).unwrap();
+                let opened = peer.asks.open("/user/a".into(), None, ask, now()).unwrap();
                 completed.complete(&peer, opened.correlation, Answer::Failed(Reason::NoReply));
             }
         };

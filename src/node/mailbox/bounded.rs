@@ -121,6 +121,11 @@ impl<M> Inbox<M> {
         }
     }
 
+    /// Returns the number of queued messages.
+    pub(crate) fn queued(&self) -> usize {
+        self.local.len() + self.shared.queue.lock().messages.len()
+    }
+
     /// Returns the route of the last popped message, if the message was still encoded.
     pub(crate) fn source_of_last(&self) -> Option<&Arc<TellSource>> {
         self.local.source_of_last()

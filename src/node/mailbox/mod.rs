@@ -27,6 +27,7 @@ use tokio::sync::mpsc;
 use crate::event::Reason;
 use crate::node::mailbox::rejected::TellSource;
 use crate::node::peer::reply_to::ReplyTo;
+use crate::node::peer::reply_to::shedding::{Shedding, Verdict};
 use crate::path::ActorPath;
 use crate::trace::Trace;
 #[cfg(feature = "otel")]
@@ -220,6 +221,17 @@ impl Envelope {
     #[inline]
     pub(crate) fn is_cancelled(&self) -> bool {
         self.reply.as_ref().is_some_and(ReplyTo::is_cancelled)
+    }
+
+    /// Returns whether the message can start without [`judge`](Self::judge).
+    #[inline]
+    pub(crate) fn is_clear(&self, shedding: &Shedding) -> bool {
+        self.reply.as_ref().is_none_or(|ask| shedding.is_clear_for(ask))
+    }
+
+    /// Decides whether the message at the front of a queue runs. Only asks are skipped or shed.
+    pub(crate) fn judge(&mut self, shedding: &mut Shedding, is_enabled: bool) -> Verdict {
+        self.reply.as_mut().map_or(Verdict::Run, |ask| shedding.judge(ask, is_enabled))
     }
 
     /// Returns whether the message is an ask that should not start yet; see [`paused`].

@@ -3,6 +3,7 @@
 mod cancel;
 #[cfg(feature = "entities")]
 pub(crate) mod recorded;
+pub(crate) mod shedding;
 #[cfg(feature = "entities")]
 mod staged;
 
@@ -59,6 +60,8 @@ struct PendingReply {
     has_listener: AtomicBool,
     late_reason: Option<Arc<Mutex<LateReasonPhase>>>,
     callback: Option<Arc<dyn CompletionCallback>>,
+    /// Present if the ask has waited for long in its queue.
+    witness: Option<Box<shedding::Witness>>,
     /// The turn of a persistent entity whose commit the reply has to wait for.
     #[cfg(feature = "entities")]
     turn: Option<Arc<Turn>>,
@@ -152,6 +155,7 @@ impl ReplyTo {
             has_listener: AtomicBool::new(false),
             late_reason: None,
             callback: None,
+            witness: None,
             #[cfg(feature = "entities")]
             turn: None,
             #[cfg(feature = "entities")]

@@ -38,7 +38,8 @@ pub use self::api::observe::StateStream;
 pub use self::api::reads::{Found, Page};
 pub use self::api::requests::EncodedRequest;
 pub use self::api::served::ProtocolRef;
-pub use self::api::tasks::{Task, TaskId, TaskIds};
+pub use self::api::task_id::{TaskId, TaskIds};
+pub use self::api::tasks::Task;
 pub use self::api::typed::{PersistentEntity, TypedEntityRef};
 pub use self::api::verify::{
     StoredRole, TypeCount, Verdict, VerifyBuilder, VerifyError, VerifyFailure, VerifyFault,
@@ -63,6 +64,7 @@ pub use self::pdu::rows::{RowId, Span};
 pub use self::routing::reference::EntityRef;
 use self::runtime::stored::schedules::ScheduleList;
 use self::runtime::{MovedTimers, QueuedTell};
+pub use self::storage::limit::Limit;
 pub use self::storage::request::GaveUp;
 #[doc(hidden)]
 #[expect(deprecated, reason = "released programs use this path")]
@@ -137,10 +139,11 @@ pub(super) const IDEMPOTENT_ASKS: ServicePlan = ServicePlan {
     start: |_, _| None,
 };
 
-/// The service that receives hints about cancelled tasks.
+/// The service that receives hints about cancelled tasks. It also lists the manifest that tells
+/// peers that this node supports the limits of tasks.
 pub(super) const CANCELLATION_HINTS: ServicePlan = ServicePlan {
     path: Some(hints::CANCELLED_PATH),
-    codecs: codecs![hints::TaskCancelled],
+    codecs: codecs![hints::TaskCancelled, storage::limit::Quota],
     allowed_senders: Peers::Members,
     start: hints::start_cancellations,
 };

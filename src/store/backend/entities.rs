@@ -7,7 +7,7 @@ use async_trait::async_trait;
 
 use crate::store::collections::{Revision, RowQuery, StoredRows, SweepScope};
 use crate::store::indexes::{IndexStatus, IndexedState, PageQuery, PageResult};
-use crate::store::pending::{BucketQuery, DueBucket, DueKeys, DueRows, DueScan, Timed};
+use crate::store::pending::{BucketQuery, DueBucket, DueKeys, DueQuery, DueRows, DueScan, Timed};
 use crate::store::pending_listing::{Backlog, ListedRow, Selection};
 use crate::store::receipts::{ReceiptQuery, StoredReplies};
 use crate::store::{EncodedState, StoreError, Version};
@@ -63,15 +63,8 @@ pub(crate) trait EntityStorage: Send + Sync {
     /// Runs a scan of the stored messages.
     async fn due_keys(&self, scan: DueScan) -> Result<Timed<DueKeys>, StoreError>;
 
-    /// Returns the due messages of an entity, without the immediate rows up to the ID
-    /// `posts_after`. A store with a clock uses its own time instead of `now`.
-    async fn due_rows(
-        &self,
-        kind: Arc<str>,
-        key: Arc<str>,
-        posts_after: u64,
-        now: u64,
-    ) -> Result<Timed<DueRows>, StoreError>;
+    /// Returns the due messages of an entity.
+    async fn due_rows(&self, query: DueQuery) -> Result<Timed<DueRows>, StoreError>;
 
     /// Returns the kinds that have stored messages.
     async fn pending_kinds(&self) -> Result<Vec<Arc<str>>, StoreError>;

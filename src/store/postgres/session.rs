@@ -10,7 +10,6 @@ use tokio_postgres::Row;
 use super::PostgresBackend;
 use super::connection::link::{Arg, number};
 use super::entities::collections::ReadRevisedState;
-use super::entities::pending::ReadDue;
 use super::entities::states::{ListKeys, ReadState, ReadVersion};
 use super::reads::{ABOUT, unescape};
 use super::writer::batch::escape;
@@ -22,7 +21,7 @@ use crate::store::blocking::{Readers, WriterThread, recv_from_thread};
 use crate::store::collections::{Revision, RowQuery, StoredRows, SweepScope};
 use crate::store::directory::Directory;
 use crate::store::indexes::{IndexStatus, IndexedState, PageQuery, PageResult};
-use crate::store::pending::{BucketQuery, DueBucket, DueKeys, DueRows, DueScan, Timed};
+use crate::store::pending::{BucketQuery, DueBucket, DueKeys, DueQuery, DueRows, DueScan, Timed};
 use crate::store::pending_listing::{Backlog, ListedRow, Selection};
 use crate::store::receipts::{ReceiptQuery, StoredReplies};
 use crate::store::top_up::TopUp;
@@ -174,14 +173,8 @@ impl EntityStorage for PostgresSession {
         Ok(self.backend.request(scan).await?.with_horizon(previous))
     }
 
-    async fn due_rows(
-        &self,
-        kind: Arc<str>,
-        key: Arc<str>,
-        posts_after: u64,
-        _: u64,
-    ) -> Result<Timed<DueRows>, StoreError> {
-        self.backend.request(ReadDue { kind, key, posts_after }).await
+    async fn due_rows(&self, query: DueQuery) -> Result<Timed<DueRows>, StoreError> {
+        self.backend.read_due_rows(query).await
     }
 
     async fn pending_kinds(&self) -> Result<Vec<Arc<str>>, StoreError> {

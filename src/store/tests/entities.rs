@@ -9,8 +9,8 @@ use super::{KEYS, Rules, Stores, Subject};
 use crate::codec::format::layout_hash;
 use crate::store::layouts::StoredLayout;
 use crate::store::pending::{
-    Attributes, BUCKET_SHIFT, BucketQuery, DueBucket, DueScan, IMMEDIATE, PARKED, PendingChange,
-    PendingRow, RowStatus, ScanRange,
+    Attributes, BUCKET_SHIFT, BucketQuery, DueBucket, DueQuery, DueScan, IMMEDIATE, PARKED,
+    PendingChange, PendingRow, RowStatus, ScanRange,
 };
 use crate::store::pending_listing::{ListedRow, Selection};
 use crate::store::receipts::{Receipt, ReceiptQuery, StoredReplies};
@@ -65,13 +65,18 @@ async fn file_and_server_limit_due_rows_alike() {
             database.write(ops).await.unwrap();
         }
         let kind = Arc::clone(&subject.name);
-        let expected = stores.file.due_rows(&kind, &key, 0, FUTURE - 1).await.unwrap().value;
-        let database = database.clone();
-        reads.push(async move {
-            let found = database.due_rows(&kind, &key, 0, 0).await.unwrap().value;
-            assert_eq!(found.next_due, expected.next_due, "{count} rows of {size} bytes");
-            assert!(found.rows == expected.rows, "{count} rows of {size} bytes");
-        });
+        let mut query = DueQuery { kind, key, posts_after: 0, except: Vec::new(), now: FUTURE - 1 };
+        for _ in 0..2 {
+            let expected = stores.file.due_rows(query.clone()).await.unwrap().value;
+            assert!(expected.rows.iter().all(|row| !query.except.contains(&row.id)));
+            let (database, asked) = (database.clone(), query.clone());
+            query.except = expected.rows.iter().map(|row| row.id).step_by(2).chain([0]).collect();
+            reads.push(async move {
+                let found = database.due_rows(asked).await.unwrap().value;
+                assert_eq!(found.next_due, expected.next_due, "{count} rows of {size} bytes");
+                assert!(found.rows == expected.rows, "{count} rows of {size} bytes");
+            });
+        }
     }
     JoinSet::from_iter(reads).join_all().await;
 }
@@ -300,7 +305,14 @@ impl Subject {
         let scan = DueScan { kind: Arc::clone(&kind), ranges, limit: 3, ..DueScan::default() };
         let session = self.store.session();
         let state = self.store.entity(&kind, &key).await;
-        let due = self.store.due_rows(&kind, &key, after, FUTURE - 1).await.unwrap().value;
+        let query = DueQuery {
+            kind: Arc::clone(&kind),
+            key: Arc::clone(&key),
+            posts_after: after,
+            except: Vec::new(),
+            now: FUTURE - 1,
+        };
+        let due = self.store.due_rows(query).await.unwrap().value;
         let scanned = session.due_keys(scan).await.unwrap().value;
         let is_settled = rows.iter().all(|row| row.id <= scanned.horizon.settled);
         assert!(is_settled || self.store.capabilities().is_shared);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::Stores;
 use crate::codec::format::{layout_hash, with_exact};
-use crate::store::pending::{Attributes, PendingChange, PendingRow, RowStatus};
+use crate::store::pending::{Attributes, DueQuery, PendingChange, PendingRow, RowStatus};
 use crate::store::{Store, WriteOp};
 
 /// Without `!exact`, the row is that of the first release with layouts.
@@ -32,5 +32,6 @@ async fn set(store: &Store, key: &str, format: &str) -> PendingRow {
     let change = PendingChange::Put(PendingRow { name: Some("due".into()), ..post });
     let op = WriteOp::Pending { kind: Arc::clone(&kind), key: Arc::clone(&key), change };
     store.write(vec![op]).await.unwrap();
-    store.due_rows(&kind, &key, 0, 2).await.unwrap().value.rows.pop().unwrap()
+    let query = DueQuery { kind, key, posts_after: 0, except: Vec::new(), now: 2 };
+    store.due_rows(query).await.unwrap().value.rows.pop().unwrap()
 }

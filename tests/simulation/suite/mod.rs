@@ -10,6 +10,7 @@ mod application;
 mod billing;
 mod calendar;
 mod ledger;
+mod limits;
 mod logs;
 mod outages;
 mod payments;

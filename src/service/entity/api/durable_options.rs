@@ -129,6 +129,16 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         self.options.durable.delivery.max_in_flight = entities.max(1);
         self
     }
+
+    /// Sets how long a graceful stop waits for the running attempts of a kind of tasks. The host
+    /// starts no further attempts meanwhile.
+    ///
+    /// The attempts that remain are dropped and run again on another host, which does not count as
+    /// a failure. By default, and at most, a stop waits for half of its deadline.
+    pub fn stop_timeout(mut self, time: Duration) -> Self {
+        self.options.turns.stop_timeout = Some(time);
+        self
+    }
 }
 
 impl DurableOptions {

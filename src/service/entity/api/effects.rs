@@ -234,7 +234,10 @@ impl Context {
     ) -> Result<(), EffectError> {
         let status = RowStatus { scheduled: unix_ms(self.now()), ..RowStatus::default() };
         let attributes = Attributes { token, ..traced() };
-        let row = PendingRow::post(status, (format.to_owned(), payload), attributes);
+        self.post_row(to, PendingRow::post(status, (format.to_owned(), payload), attributes))
+    }
+
+    pub(super) fn post_row(&mut self, to: &EntityRef, row: PendingRow) -> Result<(), EffectError> {
         self.stage(post_op(self.entity_store()?.id(), to, row)?)
     }
 

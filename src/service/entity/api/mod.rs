@@ -17,6 +17,7 @@ pub(super) mod requests;
 pub(super) mod served;
 pub(super) mod start;
 pub(super) mod streams;
+pub(super) mod task_id;
 pub(super) mod tasks;
 #[cfg(doctest)]
 pub(super) mod type_checks;

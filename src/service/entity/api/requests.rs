@@ -43,7 +43,7 @@ impl Context {
         message: &M,
         then: &impl RemoteMessage,
     ) -> Result<(), EffectError> {
-        let payload = self.encode_request(message, then)?;
+        let payload = self.encode_request(message, then)?.encode();
         self.post_internal(to.entity_ref(), request::REQUEST, payload, None)
     }
 
@@ -73,7 +73,7 @@ impl Context {
         to: &EntityRef,
         request: EncodedRequest,
     ) -> Result<(), EffectError> {
-        let payload = self.wrap_encoded(request)?;
+        let payload = self.wrap_encoded(request)?.encode();
         self.post_internal(to, request::REQUEST, payload, None)
     }
 
@@ -89,7 +89,7 @@ impl Context {
         }
     }
 
-    pub(super) fn wrap_encoded(&self, request: EncodedRequest) -> Result<Vec<u8>, EffectError> {
+    pub(super) fn wrap_encoded(&self, request: EncodedRequest) -> Result<Request, EffectError> {
         self.entity_store()?;
         self.check_accepts_encoded(&request.then)?;
         self.wrap_request(request.message.into(), request.then.into(), request.accepted)
@@ -99,7 +99,7 @@ impl Context {
         &self,
         message: &M,
         then: &C,
-    ) -> Result<Vec<u8>, EffectError> {
+    ) -> Result<Request, EffectError> {
         self.entity_store()?;
         self.check_accepts::<C>()?;
         let message = encode_message(self.core(), message)?;
@@ -112,7 +112,7 @@ impl Context {
         message: Payload,
         then: Payload,
         accepted: Vec<String>,
-    ) -> Result<Vec<u8>, EffectError> {
+    ) -> Result<Request, EffectError> {
         let size = message.bytes.0.len() + then.bytes.0.len();
         if size > MAX_PAYLOAD_BYTES {
             return Err(EffectError::TooLarge { size, limit: MAX_PAYLOAD_BYTES });
@@ -124,6 +124,6 @@ impl Context {
             then,
             accepted,
         };
-        Ok(Request { requester, message }.encode())
+        Ok(Request { requester, message, quota: None })
     }
 }

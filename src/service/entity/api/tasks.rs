@@ -1,24 +1,27 @@
-//! Tasks: requests to stateless entities, each of which has its token as its key.
+//! Tasks: requests to stateless entities. The key of a task is its token, or the key that the
+//! tasks of a limit share.
 
-use std::fmt::{self, Display};
+use std::fmt::Display;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use sha2::{Digest, Sha256};
-
 use super::builder::EntitiesBuilder;
 use super::encoded::EncodedEntity;
 use super::requests::EncodedRequest;
+use super::task_id::TaskId;
 use super::typed::PersistentEntity;
 use crate::codec::RemoteMessage;
-use crate::node::core::Core;
-use crate::node::{Actor, Context, EffectError, Encoded, Node, Received};
-use crate::service::entity::storage::persistence::token_of;
-use crate::service::entity::storage::request::{CANCEL, TASK};
+use crate::diagnostic::Code;
+use crate::event::OneLine;
+use crate::node::{Actor, Context, EffectError, Encoded, EntityId, Node, Received};
+use crate::service::entity::error::report;
+use crate::service::entity::storage::attempt::Retry;
+use crate::service::entity::storage::limit::Limit;
+use crate::service::entity::storage::request::{CANCEL, Cancellation, Request, TASK};
 use crate::store::WriteOp;
 use crate::store::pending::PendingChange;
+use crate::time::unix_ms;
 
 /// A durable step that an entity starts without waiting for it, such as a call to a payment
 /// provider.
@@ -63,11 +66,23 @@ pub trait Task: Send + Sync + 'static {
     /// The error of an attempt that is worth retrying.
     type Error: Display;
 
+    /// Returns the limit of a task that the entity `sender` starts. By default, only the hosts'
+    /// `max_in_flight` limits the tasks.
+    ///
+    /// The sender calls this function, and stores the limit with the task. A change of the numbers
+    /// thus applies to the tasks that start afterwards. The result should depend only on the input
+    /// and on the sender's kind and key.
+    fn limit(input: &Self::Input, sender: &EntityId) -> Option<Limit> {
+        let _ = (input, sender);
+        None
+    }
+
     /// Makes one attempt. `token` is the same for all attempts of a task, so pass it to the other
     /// system as an idempotency key.
     ///
     /// The future is dropped at a cancellation, at the `turn_timeout`, or when a shutdown cannot
-    /// wait any longer.
+    /// wait any longer. Before returning an error, an attempt can call [`Context::retry_after`] or
+    /// [`Context::give_up`].
     fn run(
         &self,
         input: Self::Input,
@@ -75,25 +90,6 @@ pub trait Task: Send + Sync + 'static {
         cx: &mut Context,
     ) -> impl Future<Output = Result<Self::Output, Self::Error>> + Send;
 }
-
-/// Identifies a started task. Store the ID in the entity's state to cancel the task later.
-///
-/// The ID is displayed and serialized as `kind/key`, where the key is the token in hexadecimal.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct TaskId {
-    kind: String,
-    token: u128,
-}
-
-/// Creates IDs for [`Context::start_task_encoded`], for a handler that needs an ID before it can
-/// reach its context. The IDs are valid only in the turn that has called [`Context::task_ids`].
-pub struct TaskIds {
-    core: Arc<Core>,
-    /// The token of the stored message that is being handled.
-    cause: Option<u128>,
-}
-
-debug_by!(TaskIds, |ids| cause: ids.cause);
 
 /// The entity that runs one task.
 struct Runner<T>(Arc<T>);
@@ -150,9 +146,14 @@ impl Context {
         input: &T::Input,
         then: &impl RemoteMessage,
     ) -> Result<TaskId, EffectError> {
-        let payload = self.encode_request(input, then)?;
-        let task = self.task_ids().nth(T::KIND, self.started_tasks(T::KIND));
-        self.post_task(&task, payload)?;
+        let request = self.encode_request(input, then)?;
+        let limit = self.entity().and_then(|sender| T::limit(input, sender));
+        let (ids, started) = (self.task_ids(), self.started_tasks(T::KIND));
+        let task = match &limit {
+            Some(limit) => ids.nth_limited(T::KIND, started, limit),
+            None => ids.nth(T::KIND, started),
+        };
+        self.post_task(&task, request, limit.as_ref())?;
         Ok(task)
     }
 
@@ -167,14 +168,22 @@ impl Context {
         task: &TaskId,
         request: EncodedRequest,
     ) -> Result<(), EffectError> {
-        let payload = self.wrap_encoded(request)?;
-        self.post_task(task, payload)
+        self.post_task(task, self.wrap_encoded(request)?, None)
     }
 
-    /// Returns the source of IDs for the tasks of this turn.
-    #[must_use]
-    pub fn task_ids(&self) -> TaskIds {
-        TaskIds { core: Arc::clone(self.core()), cause: self.stored().map(|cause| cause.token) }
+    /// Like [`start_task_encoded`](Self::start_task_encoded), with a limit. The ID must come from
+    /// [`nth_limited`](crate::entity::TaskIds::nth_limited), with the same limit.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`request`](Self::request).
+    pub fn start_limited_task_encoded(
+        &mut self,
+        task: &TaskId,
+        request: EncodedRequest,
+        limit: &Limit,
+    ) -> Result<(), EffectError> {
+        self.post_task(task, self.wrap_encoded(request)?, Some(limit))
     }
 
     /// Cancels a task once this turn is committed: its host drops the running attempt, and starts
@@ -188,12 +197,57 @@ impl Context {
     ///
     /// Returns the same errors as [`post`](Self::post). Nothing is staged.
     pub fn cancel_task(&mut self, task: TaskId) -> Result<(), EffectError> {
-        self.post_internal(&self.resolve_entity(&task.kind, &task.key()), CANCEL, Vec::new(), None)
+        let runner = self.resolve_entity(&task.kind, &task.key());
+        if task.shared_key.is_none() {
+            return self.post_internal(&runner, CANCEL, Vec::new(), None);
+        }
+        let cancellation = Cancellation { is_erased: false };
+        self.post_row(&runner, cancellation.row(task.token, unix_ms(self.now())))
     }
 
-    fn post_task(&mut self, task: &TaskId, payload: Vec<u8>) -> Result<(), EffectError> {
+    /// Sets the delay until the next attempt if this attempt of a task fails, as the HTTP header
+    /// `Retry-After` does. The delay replaces the backoff, and is at most a year.
+    ///
+    /// The failure still counts towards `max_attempts`. Outside a task, the call has no effect.
+    pub fn retry_after(&mut self, delay: Duration) {
+        self.set_retry(Retry::After(delay));
+    }
+
+    /// Ends the task without a retry if this attempt fails. The outcome is
+    /// [`GaveUp`](crate::entity::GaveUp), with the error of the attempt.
+    ///
+    /// Outside a task, the call has no effect.
+    pub fn give_up(&mut self) {
+        self.set_retry(Retry::Never);
+    }
+
+    /// Reports `entity.limit_ignored` if the current task was started without a limit. A
+    /// [`Task`] with a limit does so itself, so only [encoded tasks](Node::tasks_encoded) need
+    /// this call.
+    pub fn expect_limit(&self) {
+        let unlimited = self.attempt().filter(|attempt| !attempt.is_limited);
+        if let Some((attempt, task)) = unlimited.zip(self.entity()) {
+            let message = "tasks were started without the limit that their host declares";
+            let detail = format!("most recently by the kind `{}`", OneLine(&attempt.sender.kind));
+            report(self.core(), &task.kind, Code::EntityLimitIgnored, message, detail);
+        }
+    }
+
+    fn set_retry(&self, retry: Retry) {
+        if let Some(attempt) = self.attempt() {
+            *attempt.retry.lock() = retry;
+        }
+    }
+
+    fn post_task(
+        &mut self,
+        task: &TaskId,
+        request: Request,
+        limit: Option<&Limit>,
+    ) -> Result<(), EffectError> {
+        let quota = limit.filter(|_| task.shared_key.is_some()).map(|limit| limit.quota);
         let runner = self.resolve_entity(&task.kind, &task.key());
-        self.post_internal(&runner, TASK, payload, Some(task.token))
+        self.post_internal(&runner, TASK, Request { quota, ..request }.encode(), Some(task.token))
     }
 
     /// Counts the tasks of a kind that this turn has started.
@@ -205,67 +259,6 @@ impl Context {
             **kind == *task_kind && row.format == TASK
         };
         self.staged_ops().iter().filter(is_match).count() as u64
-    }
-}
-
-impl TaskIds {
-    /// Returns the ID of a new task, after the turn has started `started` tasks of the same kind.
-    ///
-    /// Like that of a post, the token is derived from the token of the stored message that is being
-    /// handled, if any, and thus survives a restore.
-    #[must_use]
-    pub fn nth(&self, kind: &str, started: u64) -> TaskId {
-        let mut digest = Sha256::new().chain_update(TASK);
-        if let Some(cause) = self.cause {
-            digest.update(cause.to_le_bytes());
-            digest.update(started.to_le_bytes());
-        } else {
-            let core = &self.core;
-            for number in [core.clock.ms(), core.entropy.next_u64(), core.entropy.next_u64()] {
-                digest.update(number.to_le_bytes());
-            }
-        }
-        TaskId { kind: kind.to_owned(), token: token_of(digest.chain_update(kind)) }
-    }
-}
-
-impl TaskId {
-    /// Returns the token that [`Task::run`] receives. A compensation can use the token to name a
-    /// call whose response was lost.
-    #[must_use]
-    pub fn token(&self) -> u128 {
-        self.token
-    }
-
-    fn key(&self) -> String {
-        format!("{:032x}", self.token)
-    }
-
-    /// Reads a displayed ID. Returns `None` if the text is not of the form `kind/key`.
-    #[must_use]
-    pub fn parse(text: &str) -> Option<Self> {
-        let (kind, key) = text.rsplit_once('/')?;
-        Some(Self { kind: kind.to_owned(), token: u128::from_str_radix(key, 16).ok()? })
-    }
-}
-
-impl Display for TaskId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.kind, self.key())
-    }
-}
-
-// Not every format has 128-bit integers.
-impl Serialize for TaskId {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&self.to_string())
-    }
-}
-
-impl<'de> Deserialize<'de> for TaskId {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let invalid = || serde::de::Error::custom("invalid task ID; expected `kind/key`");
-        Self::parse(&String::deserialize(deserializer)?).ok_or_else(invalid)
     }
 }
 
@@ -283,6 +276,10 @@ impl<T: Task> PersistentEntity for Runner<T> {
         cx: &mut Context,
     ) -> Result<T::Output, String> {
         let token = begin_attempt(cx)?;
+        let unlimited = cx.attempt().filter(|attempt| !attempt.is_limited);
+        if unlimited.is_some_and(|attempt| T::limit(&input, &attempt.sender).is_some()) {
+            cx.expect_limit();
+        }
         self.0.run(input, token, cx).await.map_err(|error| format!("{error:#}"))
     }
 }
@@ -302,6 +299,9 @@ impl<H: EncodedEntity> EncodedEntity for Runner<H> {
 /// Makes the entity leave memory after the attempt, and returns the token of the task.
 fn begin_attempt(cx: &mut Context) -> Result<u128, &'static str> {
     cx.stop();
+    if let Some(on_begin) = cx.attempt().and_then(|attempt| attempt.on_begin.as_ref()) {
+        on_begin();
+    }
     let request = cx.stored().filter(|_| cx.is_ask());
     Ok(request.ok_or("a task can only be started with `start_task`")?.token)
 }

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::stored::PendingMessages;
 use crate::backoff::Backoff;
-use crate::service::entity::storage::lifecycle::{Event, Life};
+use crate::service::entity::storage::lifecycle::{Event, Life, has_named_delay};
 use crate::service::entity::storage::request::is_request;
 use crate::service::entity::storage::store_clock::{StoreClock, ms_between};
 use crate::service::journal::StoreError;
@@ -48,8 +48,8 @@ async fn correct(
                 row.recurrence.as_deref().and_then(|text| Recurrence::parse(text).ok());
             let recurrence = recurrence.as_ref();
             let mut status = row.status.clone();
-            // A request or a task is never delayed, so a time in the future came from the clock.
-            if is_request(&row.format) {
+            // A request or a task starts at once, so a time in the future came from the clock.
+            if is_request(&row.format) && !has_named_delay(&status) {
                 status.scheduled = status.scheduled.min(clock.now());
             }
             let life = Life { status: &status, recurrence, is_marked_here: false };

@@ -7,11 +7,14 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::service::KindRegistry;
+use crate::address::Address;
 use crate::codec::{Bincode, RemoteMessage};
 use crate::node::cluster::Cluster;
 use crate::node::core::Core;
 use crate::node::hooks;
 use crate::node::mailbox::route::Acceptor;
+use crate::node::peer::Peer;
+use crate::service::entity::storage::limit::Quota;
 
 /// Announces stored messages. Sent only to peers that list this manifest.
 #[derive(Debug, Serialize, Deserialize)]
@@ -118,16 +121,28 @@ pub(crate) fn notify_cancelled(core: &Arc<Core>, kind: &str, key: &str) {
     }
 }
 
-fn remote_owner(
-    core: &Core,
-    kind: &super::kind::Kind,
-    key: &str,
-) -> Option<crate::address::Address> {
+/// Returns a host of a kind that runs a release without limits. While this node knows no hosts, any
+/// such member counts.
+pub(crate) fn host_without_limits(core: &Arc<Core>, kind: &str) -> Option<Address> {
+    let kind = core.slots.get::<KindRegistry>()?.kind(core, kind)?;
+    let lacks_limits = |peer: &Peer| peer.negotiation.lists::<Quota>() == Some(false);
+    let routes = kind.router.routes.read();
+    if routes.has_hosts() {
+        let host = routes.hosts().find(|host| lacks_limits(host.remote.peer()));
+        return host.map(|host| host.node.address().clone());
+    }
+    drop(routes);
+    let mut peers = core.peers.linked().into_iter();
+    let member = peers.find(|peer| lacks_limits(peer) && core.gossip.has_member_at(&peer.address));
+    member.map(|peer| peer.address.clone())
+}
+
+fn remote_owner(core: &Core, kind: &super::kind::Kind, key: &str) -> Option<Address> {
     let owner = kind.router.routes.read().owner(key).map(|owner| owner.node.address().clone());
     owner.filter(|owner| owner != core.address())
 }
 
-fn send<M: RemoteMessage>(core: &Arc<Core>, path: &str, to: &crate::address::Address, hint: &M) {
+fn send<M: RemoteMessage>(core: &Arc<Core>, path: &str, to: &Address, hint: &M) {
     let is_listed = core.peers.view(to, |peer| peer.negotiation.lists::<M>());
     // Anything else would turn the hint into a dead letter.
     let service = crate::node::RemoteRef::to_service(core, path, to)

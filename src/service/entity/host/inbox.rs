@@ -100,7 +100,10 @@ impl InboxTarget {
                 Destination::Local { shard, key }
             }
             Admission::NodeFull => Destination::NodeFull,
-            Admission::QueueFull => Destination::QueueFull,
+            Admission::QueueFull => {
+                self.runtime.report_overload(&key, 1);
+                Destination::QueueFull
+            }
             Admission::NotOwner => {
                 if is_from_client && envelope.reply.is_none() {
                     self.kind.forwarded_for_clients.lock().insert(shard);

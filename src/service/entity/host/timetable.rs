@@ -45,12 +45,15 @@ pub(crate) fn is_complete(kind: &Kind) -> bool {
         && dispatcher.is_none_or(|dispatcher| dispatcher.has_stored_schedules())
 }
 
-/// Returns the tasks of a kind that are running on this node.
+/// Returns the tasks of a kind that are running on this node, or wait for their limits.
 pub(crate) fn running_tasks(kind: &Kind) -> Vec<TaskName> {
     let runtime = kind.runtime();
     let runtime =
         runtime.filter(|runtime| runtime.dispatcher().is_some_and(|due| due.tasks.is_some()));
-    let keys = runtime.into_iter().flat_map(|runtime| runtime.active_keys());
+    let keys = runtime.into_iter().flat_map(|runtime| {
+        let limited = runtime.dispatcher().map(|dispatcher| dispatcher.limited_keys());
+        runtime.active_keys().into_iter().chain(limited.unwrap_or_default())
+    });
     keys.map(|key| (Arc::clone(&kind.name), key)).collect()
 }
 

@@ -14,6 +14,7 @@ use crate::service::entity::host::stored::PendingMessages;
 use crate::service::entity::ids::PREFIX;
 pub(crate) use crate::service::entity::ids::check_key;
 use crate::service::entity::pdu::states::Read;
+use crate::service::entity::runtime::dispatch::hot_keys::BusyKey;
 use crate::service::journal::DeliveryRegistry;
 use crate::service::routing::RouteError;
 use crate::service::state::service::StateService;
@@ -33,6 +34,7 @@ pub(crate) struct KindMetrics {
     /// The number of idempotent asks from this node that have ended with an unknown outcome.
     pub(crate) unknown_outcomes: u64,
     pub(crate) observed_keys: usize,
+    pub(crate) busiest_keys: Vec<BusyKey>,
     /// `None` unless this node hosts the kind with a store, or has found parked messages.
     pub(crate) stored: Option<StoredMetrics>,
 }
@@ -147,12 +149,13 @@ impl Kind {
             parked: parked.unwrap_or(0),
             given_up: counters.given_up.load(Relaxed),
             repeated: counters.repeated.load(Relaxed),
-            running_tasks: dispatcher.tasks.as_ref().map_or(0, |tasks| tasks.count() as u64),
+            running_tasks: dispatcher.running_tasks() as u64,
         })
     }
 
     fn metrics(&self, core: &Core) -> KindMetrics {
         let stored = self.stored_metrics(core);
+        let busiest_keys = self.runtime().map(|runtime| runtime.busiest_keys()).unwrap_or_default();
         let (_, total) = self.router.routes.read().unassigned();
         let buffered = self.router.pending.len();
         let hosting = self.hosting.lock();
@@ -171,6 +174,7 @@ impl Kind {
             buffered,
             unknown_outcomes: self.router.unknown_outcomes.load(Relaxed),
             observed_keys: self.router.feeds.key_count(),
+            busiest_keys,
             stored,
         }
     }

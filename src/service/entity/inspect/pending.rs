@@ -8,7 +8,7 @@ use crate::service::entity::host::stored::PendingMessages;
 use crate::service::entity::storage::lifecycle::{Event, Life};
 use crate::service::entity::storage::{parked, request};
 use crate::service::journal::StoreError;
-use crate::store::pending::{IMMEDIATE, PARKED, RowStatus, SCHEDULE_NAME};
+use crate::store::pending::{IMMEDIATE, PARKED, RowStatus, SCHEDULE_NAME, URGENT};
 use crate::store::pending_listing::{ListedRow, Selection};
 use crate::time::system_time;
 
@@ -147,7 +147,7 @@ fn describe(row: ListedRow) -> PendingMessage {
             None => match &*row.format {
                 request::REQUEST => MessageOrigin::Request,
                 request::TASK => MessageOrigin::Task,
-                request::CANCEL => MessageOrigin::Cancellation,
+                request::CANCEL | request::CANCEL_ONE => MessageOrigin::Cancellation,
                 request::OUTCOME => MessageOrigin::Outcome,
                 _ => MessageOrigin::Post,
             },
@@ -156,7 +156,7 @@ fn describe(row: ListedRow) -> PendingMessage {
         },
         due: match due {
             PARKED => None,
-            IMMEDIATE => Some(system_time(scheduled)),
+            IMMEDIATE | URGENT => Some(system_time(scheduled)),
             due => Some(system_time(due)),
         },
         attempts,

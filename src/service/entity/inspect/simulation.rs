@@ -70,7 +70,7 @@ pub(crate) fn describe_post(format: &str) -> &'static str {
     match format {
         request::REQUEST => "a request",
         request::TASK => "a task's input",
-        request::CANCEL => "a cancellation",
+        request::CANCEL | request::CANCEL_ONE => "a cancellation",
         request::OUTCOME => "an outcome",
         _ => "a post",
     }

@@ -176,6 +176,10 @@ impl RoutingTable {
         has_changed || has_lost_host
     }
 
+    pub(crate) fn hosts(&self) -> impl Iterator<Item = &Arc<HostRoute>> {
+        self.hosts.values().map(|host| &host.route)
+    }
+
     /// Returns whether any host can own shards, now or soon.
     pub(crate) fn has_hosts(&self) -> bool {
         !self.hosts.is_empty() || self.file.is_some()

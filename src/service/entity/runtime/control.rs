@@ -127,6 +127,26 @@ impl EntityRuntime {
         }
     }
 
+    /// Sets whether this host is leaving. With a `stop_timeout`, a leaving host starts no further
+    /// attempts, and cancels the running attempts after that time.
+    pub(crate) fn set_leaving(self: &Arc<Self>, is_leaving: bool) {
+        self.observers.is_leaving.send_replace(is_leaving);
+        let Some(dispatcher) = &self.dispatcher else { return };
+        dispatcher.marks.set_leaving(is_leaving);
+        let Some((timeout, core)) = self.turns.stop_timeout.zip(self.core.upgrade()) else {
+            return;
+        };
+        if dispatcher.set_halted(is_leaving) && is_leaving {
+            let runtime = Arc::downgrade(self);
+            core.tasks.spawn(async move {
+                tokio::time::sleep(timeout).await;
+                if let Some(runtime) = runtime.upgrade() {
+                    runtime.cancel_turns_if_halted();
+                }
+            });
+        }
+    }
+
     /// Encodes a closed shard for its next owner, and counts an attempt to transfer it. Returns
     /// `None` if the shard has been reopened or ended.
     pub(crate) fn pack(&self, shard: u16, next_epoch: u64, to: &RemoteRef) -> Option<Packed> {
@@ -245,10 +265,11 @@ impl EntityRuntime {
         if self.store.is_none() && self.factory.codec.is_some() { self.entity_count() } else { 0 }
     }
 
-    /// Passivates idle entities, and restarts remembered entities.
+    /// Passivates idle entities, restarts remembered entities, and looks for hot keys.
     pub(crate) fn maintain(&self) {
         self.passivate_due(now());
         self.restart_remembered();
+        self.sample_queues();
     }
 
     /// Passivates the idle persistent entities, as if their idle timeout had expired.
@@ -424,6 +445,16 @@ impl EntityRuntime {
         local.transfer = None;
         local.gate.reopen();
         local.wake_tasks(&core.tasks.interrupted);
+    }
+
+    fn cancel_turns_if_halted(&self) {
+        if self.dispatcher.as_ref().is_some_and(|dispatcher| dispatcher.is_halted()) {
+            for shard in 0..self.shard_count() {
+                if let Some(local) = self.lock_used_shard(shard).as_mut() {
+                    local.cancel_turns(&self.interrupted);
+                }
+            }
+        }
     }
 
     fn poll_shard(&self, core: &Core, shard: u16, stage: Stage) -> Poll {

@@ -37,6 +37,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::actor::{ActorVtable, AnyActor, BoxFuture};
 use self::dispatch::decoders::Decoders;
+use self::dispatch::hot_keys::{HotKeys, LONG_QUEUE};
 use self::dispatch::idle::IdleTracker;
 use self::dispatch::message::AnySlot;
 pub(crate) use self::dispatch::message::reject;
@@ -96,6 +97,7 @@ pub(crate) struct EntityRuntime {
     /// The counter that assigns [`Shard::instance`].
     instances: AtomicU64,
     idle: IdleTracker,
+    hot_keys: HotKeys,
     watchers: Watchers,
     pub(crate) observers: turns::observers::Observers,
     /// The number of entity tasks.
@@ -136,6 +138,8 @@ pub(crate) struct TurnOptions {
     pub(crate) groups_commits: bool,
     /// The time after which a handler is dropped.
     pub(crate) timeout: Option<Duration>,
+    /// For how long a host that is leaving waits for running tasks.
+    pub(crate) stop_timeout: Option<Duration>,
     /// Whether the entities are tasks, which have no state and can be cancelled.
     pub(crate) is_task: bool,
     /// The encoded size beyond which a turn must not grow a state.
@@ -194,6 +198,7 @@ impl EntityRuntime {
             interrupted: core.tasks.interrupted.clone(),
             instances: AtomicU64::new(0),
             idle,
+            hot_keys: HotKeys::default(),
             watchers: Watchers::default(),
             observers: turns::observers::Observers::default(),
             tasks: AtomicUsize::new(0),
@@ -285,6 +290,9 @@ impl EntityRuntime {
     ) -> Option<Task> {
         if let Some((queue, total)) = local.queue(key) {
             queue.push_back(slot, total);
+            if queue.len() == LONG_QUEUE {
+                local.long_queues.entry(Arc::clone(key)).or_default();
+            }
             return None;
         }
         if local.gate.admits_turns() {

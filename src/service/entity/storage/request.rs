@@ -14,10 +14,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use super::limit::Quota;
 use super::persistence::token_of;
 use crate::event::OneLine;
 use crate::service::entity::pdu::Payload;
-use crate::store::pending::{Attributes, PendingChange, PendingRow, RowStatus};
+use crate::store::pending::{Attributes, PendingChange, PendingRow, RowStatus, URGENT};
 use crate::store::pending_listing::ListedRow;
 use crate::store::{Store, StoreError, WriteOp};
 use crate::trace::Trace;
@@ -44,6 +45,17 @@ pub struct GaveUp {
 pub(crate) struct Request {
     pub(crate) requester: Requester,
     pub(crate) message: Payload,
+    /// The numbers of a task's limit. They follow the accepted wire names, where earlier releases
+    /// ignore them.
+    #[serde(skip)]
+    pub(crate) quota: Option<Quota>,
+}
+
+/// The content of a row in the format [`CANCEL_ONE`]. The row's token is that of the task.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Cancellation {
+    /// Whether the task's row is already gone, so that only a running attempt has to be dropped.
+    pub(crate) is_erased: bool,
 }
 
 /// The entity that waits for an outcome.
@@ -83,15 +95,32 @@ impl GaveUp {
 impl Request {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let accepted = &self.requester.accepted;
-        if accepted.is_empty() { encode(self) } else { encode(&(self, accepted)) }
+        match self.quota {
+            Some(quota) => encode(&(self, accepted, quota)),
+            None if accepted.is_empty() => encode(self),
+            None => encode(&(self, accepted)),
+        }
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
         let (mut request, length) = decode_prefix::<Self>(bytes)?;
         if let Some(rest) = bytes.get(length..).filter(|rest| !rest.is_empty()) {
-            request.requester.accepted = decode(rest)?;
+            let (accepted, length) = decode_prefix(rest)?;
+            request.requester.accepted = accepted;
+            let rest = rest.get(length..).filter(|rest| !rest.is_empty());
+            request.quota = rest.map(decode).transpose()?;
         }
         Ok(request)
+    }
+}
+
+impl Cancellation {
+    /// Returns the row that cancels the limited task with this token. The row precedes the backlog
+    /// of the shared key.
+    pub(crate) fn row(&self, token: u128, now: u64) -> PendingRow {
+        let status = RowStatus { due: URGENT, scheduled: now, ..RowStatus::default() };
+        let attributes = Attributes { token: Some(token), ..Attributes::default() };
+        PendingRow::post(status, (CANCEL_ONE.to_owned(), encode(self)), attributes)
     }
 }
 
@@ -185,6 +214,10 @@ pub(crate) fn is_request(format: &str) -> bool {
     matches!(format, REQUEST | TASK)
 }
 
+pub(crate) fn is_cancellation(format: &str) -> bool {
+    matches!(format, CANCEL | CANCEL_ONE)
+}
+
 pub(crate) fn encode(content: &impl Serialize) -> Vec<u8> {
     let encoded = bincode::serde::encode_to_vec(content, bincode::config::standard());
     encoded.unwrap_or_else(|_| unreachable!("texts, bytes and numbers can always be encoded"))
@@ -206,6 +239,8 @@ pub(crate) const TASK: &str = "bincode:tellwire.v1.Task";
 pub(crate) const OUTCOME: &str = "bincode:tellwire.v1.Outcome";
 /// The format of an empty post to a task's key, which cancels the task.
 pub(crate) const CANCEL: &str = "bincode:tellwire.v1.CancelTask";
+/// The format of a row that cancels one of the tasks with a shared key.
+pub(crate) const CANCEL_ONE: &str = "bincode:tellwire.v1.CancelLimitedTask";
 /// The kind of an erased sender. An earlier release posts the outcome to this kind.
 const ERASED: &str = "tellwire.erased";
 /// Bounds the allocations for a damaged row. An outcome holds at most two messages of 1 MiB.

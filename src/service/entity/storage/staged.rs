@@ -6,6 +6,7 @@
 use std::mem;
 use std::sync::Arc;
 
+use super::attempt::Attempt;
 use super::collections::RowView;
 use super::persistence::Writes;
 use super::request::RequestResult;
@@ -22,6 +23,8 @@ pub(crate) struct Extension {
     pub(crate) rows: Option<Arc<RowView>>,
     /// The outcome of a request, if the current message is a continuation.
     pub(crate) outcome: Option<RequestResult>,
+    /// Present while the handler makes an attempt of a task.
+    pub(crate) attempt: Option<Arc<Attempt>>,
 }
 
 impl Context {
@@ -46,10 +49,16 @@ impl Context {
         self.extension()?.outcome.as_ref()
     }
 
+    /// Returns the attempt of a task that the handler is making, if any.
+    pub(crate) fn attempt(&self) -> Option<&Attempt> {
+        self.extension()?.attempt.as_deref()
+    }
+
     /// Takes the effects of the handler that has just ended.
     pub(crate) fn finish_turn(&mut self) -> (FinishedTurn, Writes) {
         let writes = self.used_extension().map(|extension| {
             extension.outcome = None;
+            extension.attempt = None;
             mem::take(&mut extension.writes)
         });
         (self.staged().finish(), writes.unwrap_or_default())

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use tokio_postgres::Row;
 
+use crate::store::StoreError;
 use crate::store::pending::{
-    Attributes, BucketQuery, DueBucket, DueKey, DueKeys, DueRows, DueScan, Horizon, MAX_ROW_BYTES,
-    MAX_ROWS, PendingRow, RowStatus, Timed,
+    Attributes, BucketQuery, DueBucket, DueKey, DueKeys, DueQuery, DueRows, DueScan, Horizon,
+    MAX_ROW_BYTES, MAX_ROWS, PendingRow, RowStatus, Timed,
 };
 use crate::store::postgres::PostgresBackend;
 use crate::store::postgres::connection::link::{Arg, number};
@@ -138,6 +139,36 @@ impl Request for ReadDue {
         entities.filter_map(<[Row]>::split_first).map(parse).collect()
     }
 }
+
+impl PostgresBackend {
+    /// Reads the due rows of an entity. Concurrent reads that skip no rows share a query.
+    pub(crate) async fn read_due_rows(
+        self: &Arc<Self>,
+        DueQuery { kind, key, posts_after, except, .. }: DueQuery,
+    ) -> Result<Timed<DueRows>, StoreError> {
+        if except.is_empty() {
+            return self.request(ReadDue { kind, key, posts_after }).await;
+        }
+        let mut args = vec![Arg::text(escape(&kind)), Arg::text(escape(&key))];
+        args.extend([Arg::number(posts_after), Arg::numbers(except)]);
+        args.extend([MAX_ROWS, MAX_ROW_BYTES].map(Arg::count));
+        let rows = self.inspect(DUE_ROWS_EXCEPT, args).await?;
+        ReadDue::parse(&rows).pop().ok_or_else(|| self.target.error("the server returned no row"))
+    }
+}
+
+/// Returns the columns of `due_rows_6`. A row beyond the limits of its list has no message.
+const DUE_ROWS_EXCEPT: &str = "SELECT 1, present, id, name, due, scheduled, attempts, takeovers, \
+        error, recurrence, format, CASE WHEN due <= present AND row_number() OVER list <= $5 \
+            AND sum(octet_length(message)) OVER list - octet_length(message) < $6 THEN message END \
+    FROM (SELECT tellwire.now_2() / 1000 AS present) clock LEFT JOIN (\
+        (SELECT * FROM tellwire.pending WHERE kind = $1 AND key = $2 AND due = 0 AND id > $3 \
+            AND id <> ALL ($4) ORDER BY due, id LIMIT $5 + 1) \
+        UNION ALL \
+        (SELECT * FROM tellwire.pending WHERE kind = $1 AND key = $2 \
+            AND due BETWEEN 1 AND 9223372036854775806 AND id <> ALL ($4) \
+            ORDER BY due, id LIMIT $5 + 1)) entry ON true \
+    WINDOW list AS (PARTITION BY due > 0 ORDER BY due, id) ORDER BY due, id";
 
 /// Adds a row from `due_rows_6` to the rows of its entity.
 fn add_row(due: &mut DueRows, row: &Row) {

@@ -16,8 +16,8 @@ use redb::{ReadableTable, Table, TableDefinition, WriteTransaction};
 
 use crate::deterministic::HashSet;
 use crate::store::pending::{
-    Attributes, BUCKET_SHIFT, BucketQuery, DueBucket, DueKey, DueKeys, DueRows, DueScan, Horizon,
-    IMMEDIATE, PARKED, PendingChange, PendingRow, RowStatus, bucket_of,
+    Attributes, BUCKET_SHIFT, BucketQuery, DueBucket, DueKey, DueKeys, DueQuery, DueRows, DueScan,
+    Horizon, IMMEDIATE, PARKED, PendingChange, PendingRow, RowStatus, bucket_of,
 };
 use crate::store::redb::offsets::parked::open_optional;
 use crate::store::redb::schema::{ABOUT, DbError, RedbBackend, corrupted, raise_format};
@@ -243,23 +243,21 @@ impl RedbBackend {
         })
     }
 
-    /// Returns the rows of an entity that are due at the time `now`, without the immediate rows up
-    /// to the ID `posts_after`.
-    pub(crate) fn due_rows(
-        &self,
-        kind: &str,
-        key: &str,
-        posts_after: u64,
-        now: u64,
-    ) -> Result<DueRows, StoreError> {
+    /// Returns the rows of an entity that are due at the time `now`.
+    pub(crate) fn due_rows(&self, query: &DueQuery, now: u64) -> Result<DueRows, StoreError> {
+        let (kind, key) = (&*query.kind, &*query.key);
+        let except: HashSet<_> = query.except.iter().collect();
         self.with_database(|database| {
             let mut due = DueRows::default();
             let Some(table) = open_optional(&database.begin_read()?, PENDING)? else {
                 return Ok(due);
             };
-            for Range { start, end } in lists(Some(posts_after), true) {
+            for Range { start, end } in lists(Some(query.posts_after), true) {
                 let entries =
                     table.range((kind, key, start.0, start.1)..(kind, key, end.0, end.1))?;
+                let entries = entries.filter(|entry| {
+                    !entry.as_ref().is_ok_and(|(row_key, _)| except.contains(&row_key.value().3))
+                });
                 let rows = entries.map(|entry| {
                     entry.map(|(row_key, value)| decode_row(row_key.value(), value.value()))
                 });

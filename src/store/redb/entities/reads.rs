@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use crate::store::backend::{Backend, EntityStorage};
 use crate::store::collections::{Revision, RowQuery, StoredRows, SweepScope};
 use crate::store::indexes::{IndexStatus, IndexedState, PageQuery, PageResult};
-use crate::store::pending::{BucketQuery, DueBucket, DueKeys, DueRows, DueScan, Timed};
+use crate::store::pending::{BucketQuery, DueBucket, DueKeys, DueQuery, DueRows, DueScan, Timed};
 use crate::store::pending_listing::{Backlog, ListedRow, Selection};
 use crate::store::receipts::{ReceiptQuery, StoredReplies};
 use crate::store::redb::schema::RedbBackend;
@@ -87,17 +87,9 @@ impl<A: TableAccess> EntityStorage for A {
         self.read_timed(move |tables, _| tables.due_keys(&scan)).await
     }
 
-    async fn due_rows(
-        &self,
-        kind: Arc<str>,
-        key: Arc<str>,
-        posts_after: u64,
-        now: u64,
-    ) -> Result<Timed<DueRows>, StoreError> {
-        self.read_timed(move |tables, time| {
-            tables.due_rows(&kind, &key, posts_after, time.unwrap_or(now))
-        })
-        .await
+    async fn due_rows(&self, query: DueQuery) -> Result<Timed<DueRows>, StoreError> {
+        self.read_timed(move |tables, time| tables.due_rows(&query, time.unwrap_or(query.now)))
+            .await
     }
 
     async fn pending_kinds(&self) -> Result<Vec<Arc<str>>, StoreError> {

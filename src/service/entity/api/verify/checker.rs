@@ -8,7 +8,9 @@ use crate::codec::CodecRegistry;
 use crate::format;
 use crate::service::entity::pdu::Payload;
 use crate::service::entity::pdu::rows::id_text;
-use crate::service::entity::storage::request::{self, CANCEL, OUTCOME, Outcome, Request};
+use crate::service::entity::storage::request::{
+    self, CANCEL, CANCEL_ONE, OUTCOME, Outcome, Request,
+};
 use crate::store::transfer::scan::{MAX_OTHER_KINDS, ScannedMessage, ScannedRow, Visitor};
 use crate::time::Recurrence;
 
@@ -64,7 +66,7 @@ impl Visitor for Checker {
         match row.format {
             format if request::is_request(format) => self.check_request(place, row),
             _ if !is_own => {}
-            CANCEL => {}
+            CANCEL | CANCEL_ONE => {}
             OUTCOME => self.check_outcome(place, row),
             format if has_invalid_schedule() => self.fail(place, format, VerifyFault::Schedule),
             format => self.check(place, format, row.bytes),
@@ -94,7 +96,7 @@ impl Checker {
     /// Checks the parts of a request that belong to the kind, as its receiver or as its sender.
     fn check_request(&mut self, place: Place<'_>, row: &ScannedMessage<'_>) {
         let is_receiver = row.kind == self.report.kind;
-        let Ok(Request { requester, message }) = request::decode(row.bytes) else {
+        let Ok(Request { requester, message, .. }) = request::decode(row.bytes) else {
             if is_receiver {
                 self.fail(place, row.format, VerifyFault::Undecodable);
             }

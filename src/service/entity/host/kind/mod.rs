@@ -295,10 +295,7 @@ impl Kind {
 impl Hosted {
     fn set_leaving(&mut self, is_leaving: bool) {
         self.is_leaving = is_leaving;
-        self.runtime.observers.is_leaving.send_replace(is_leaving);
-        if let Some(dispatcher) = self.runtime.dispatcher() {
-            dispatcher.marks.set_leaving(is_leaving);
-        }
+        self.runtime.set_leaving(is_leaving);
     }
 }
 

@@ -3,6 +3,7 @@
 
 pub(super) mod activation;
 pub(super) mod decoders;
+pub(crate) mod hot_keys;
 pub(crate) mod idle;
 pub(super) mod message;
 pub(super) mod passivation;

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use tokio_util::sync::CancellationToken;
 
+use super::hot_keys::Trend;
 use super::message::{AnySlot, BoxedMessage};
 use super::queue::{Queue, Select};
 use super::shard_slot::UnusedShard;
@@ -63,6 +64,10 @@ pub(crate) struct Shard {
     /// The time at which diagnostics first saw a backlog for an entity. The entry is removed when
     /// the entity takes a message.
     pub(crate) backlog_since: HashMap<Arc<str>, Instant>,
+    /// The entities whose queues have been long since the last sample.
+    pub(crate) long_queues: HashMap<Arc<str>, Trend>,
+    /// The start times of the running attempts of limited tasks, which are turns without a row.
+    pub(crate) attempts: Vec<Instant>,
 }
 
 /// The attempts to send a closed shard to its next owner.
@@ -175,6 +180,8 @@ impl Shard {
             observed: HashMap::default(),
             opened_at,
             backlog_since: HashMap::default(),
+            long_queues: HashMap::default(),
+            attempts: Vec::new(),
         }
     }
 
@@ -387,7 +394,8 @@ impl Shard {
             Row::Active(active) => active.turn_began.is_some_and(|began| began + duration <= now),
             Row::Idle(_) => false,
         };
-        self.gate.running() > 0 && self.rows.values().any(is_old)
+        let has_old_attempt = self.attempts.first().is_some_and(|began| *began + duration <= now);
+        has_old_attempt || self.gate.running() > 0 && self.rows.values().any(is_old)
     }
 
     /// Returns whether the next owner may have received the queued tells.

@@ -11,6 +11,7 @@ use super::shard::{Cached, Shard, Step};
 use crate::event::Reason;
 use crate::node::gate::Pass;
 use crate::node::mailbox::paused::must_wait;
+use crate::node::peer::reply_to::shedding::{Shedding, Verdict};
 use crate::node::{Context, Encoded, EntityId};
 use crate::service::entity::runtime::EntityRuntime;
 use crate::service::entity::runtime::actor::BoxFuture;
@@ -47,6 +48,7 @@ pub(crate) struct Task {
         Option<Box<crate::service::entity::runtime::turns::ask_once::KnownReceipts>>,
     /// Present if the kind has collections.
     pub(crate) rows: Option<Arc<RowView>>,
+    shedding: Shedding,
     first: Option<Step>,
 }
 
@@ -81,12 +83,18 @@ impl Task {
             runtime.idle.increment();
         }
         let entity = EntityId::new(Arc::clone(&runtime.kind), Arc::clone(key), local.epoch);
-        Some(Self {
-            rows: runtime.row_view(&entity),
-            access: Access { runtime, core, shard, instance: local.instance, entity },
+        let access = Access { runtime, core, shard, instance: local.instance, entity };
+        Some(Self { cached, first, ..Self::without_actor(access, local) })
+    }
+
+    /// Creates a task that has no part in the row of its entity.
+    pub(crate) fn without_actor(access: Access, local: &Shard) -> Self {
+        Self {
+            rows: access.runtime.row_view(&access.entity),
+            access,
             cancel: local.cancel.clone(),
             pass: local.pass,
-            cached,
+            cached: None,
             snapshot: None,
             indexed: None,
             pipeline: None,
@@ -94,8 +102,9 @@ impl Task {
             cancelled: Cancelled::Nothing,
             failed_commit: None,
             receipts: None,
-            first,
-        })
+            shedding: Shedding::default(),
+            first: None,
+        }
     }
 
     pub(crate) fn spawn(self) {
@@ -250,19 +259,29 @@ impl Task {
         step
     }
 
-    /// Returns whether the message in `slot` can be handled now. Otherwise, skips or requeues it.
-    pub(crate) fn may_begin(&self, slot: &mut dyn AnySlot) -> bool {
+    /// Returns whether the message in `slot` can be handled now. Otherwise, skips, sheds or
+    /// requeues the message.
+    pub(crate) fn may_begin(&mut self, slot: &mut dyn AnySlot) -> bool {
         let Some(envelope) = slot.envelope() else { return false };
+        let verdict = if envelope.is_clear(&self.shedding) {
+            Verdict::Run
+        } else {
+            envelope.judge(&mut self.shedding, self.access.core.settings.inbound.shed_asks)
+        };
         // Other entities may have filled the outbox to the ask's caller since this turn was
         // admitted.
         let is_draining = || self.access.with_shard(|local| local.gate.is_draining()) == Some(true);
-        if envelope.is_cancelled() {
-            slot.take_envelope().skip();
-            slot.clear();
-        } else if must_wait(envelope) && !is_draining() {
-            self.requeue(slot);
-        } else {
-            return true;
+        match verdict {
+            Verdict::Run if must_wait(envelope) && !is_draining() => self.requeue(slot),
+            Verdict::Run => return true,
+            Verdict::Skip => {
+                slot.take_envelope().skip();
+                slot.clear();
+            }
+            Verdict::Shed => {
+                slot.reject(Reason::MailboxFull);
+                self.access.runtime.report_overload(&self.access.entity.key, 1);
+            }
         }
         false
     }

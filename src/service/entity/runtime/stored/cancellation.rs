@@ -17,7 +17,7 @@ use crate::service::entity::runtime::turns::access::Access;
 use crate::service::entity::storage::persistence::Writes;
 use crate::service::entity::storage::request::{CANCEL, GaveUp, Requester, outcome_attributes};
 use crate::store::pending::{DueRows, IMMEDIATE, PendingChange};
-use crate::store::pending_listing::Selection;
+use crate::store::pending_listing::{ListedRow, Selection};
 use crate::store::{StoreError, WriteOp, slot_of};
 
 /// The tasks of a kind that are being delivered on this node, by the slots of their keys.
@@ -74,7 +74,7 @@ impl RunningTask {
             loop {
                 // A hint may be lost.
                 drop(timeout(REFRESH_INTERVAL, hints.changed()).await);
-                let due = self.access.read_due(&self.dispatcher, id).await;
+                let due = self.access.read_due(&self.dispatcher, id, &[]).await;
                 if due.is_ok_and(|due| has_cancellation(&due)) {
                     return self.is_cancelled.store(true, Ordering::Relaxed);
                 }
@@ -104,23 +104,40 @@ impl RunningTask {
         if rows.iter().all(|row| row.format != CANCEL) {
             return Ok(None);
         }
+        // The key of a task is its token.
+        let token = u128::from_str_radix(&entity.key, 16).unwrap_or_default();
         let mut writes = Writes::default();
         for row in rows {
-            if let Some(requester) = Requester::read(store.store(), &entity.kind, &row).await? {
-                let ended = GaveUp::ended("the task was cancelled", &row.status);
-                let gave_up = GaveUp { is_cancelled: true, ..ended };
-                // The key of a task is its token.
-                let token = u128::from_str_radix(&entity.key, 16).unwrap_or_default();
-                let attributes = outcome_attributes(token, Vec::new());
-                writes.push(requester.post(Err(gave_up), self.dispatcher.clock.now(), attributes));
-            } else if row.format != CANCEL {
-                continue;
-            }
-            let change = PendingChange::Settle { id: row.id, due: row.status.due, status: None };
-            let kind = Arc::clone(&entity.kind);
-            writes.push(WriteOp::Pending { kind, key: Arc::clone(&entity.key), change });
+            writes.append(self.access.end_cancelled(&self.dispatcher, &row, token).await?);
         }
         Ok(Some(writes))
+    }
+}
+
+impl Access {
+    /// Returns the writes that delete a cancellation, or that delete the row of the cancelled task
+    /// with this token and post its outcome. Any other row stays.
+    pub(super) async fn end_cancelled(
+        &self,
+        dispatcher: &Dispatcher,
+        row: &ListedRow,
+        token: u128,
+    ) -> Result<Writes, StoreError> {
+        let Self { runtime, entity, .. } = self;
+        let mut writes = Writes::default();
+        let Some(store) = runtime.store() else { return Ok(writes) };
+        if let Some(requester) = Requester::read(store.store(), &entity.kind, row).await? {
+            let ended = GaveUp::ended("the task was cancelled", &row.status);
+            let gave_up = GaveUp { is_cancelled: true, ..ended };
+            let attributes = outcome_attributes(token, Vec::new());
+            writes.push(requester.post(Err(gave_up), dispatcher.clock.now(), attributes));
+        } else if row.format != CANCEL {
+            return Ok(writes);
+        }
+        let change = PendingChange::Settle { id: row.id, due: row.status.due, status: None };
+        let kind = Arc::clone(&entity.kind);
+        writes.push(WriteOp::Pending { kind, key: Arc::clone(&entity.key), change });
+        Ok(writes)
     }
 }
 

@@ -10,32 +10,36 @@ use std::time::{Duration, Instant};
 
 use super::cancellation::RunningTask;
 use super::dispatcher::{Dispatcher, Ticket};
+use super::limited::Limited;
 use super::rows::{Content, Due};
 use crate::event::Reason;
 use crate::node::actor::staged::{Failure, StoredMessage};
 use crate::node::clock::now;
-use crate::node::{Context, Envelope};
+use crate::node::{Context, EntityId, Envelope};
+use crate::service::entity::runtime::actor::BoxFuture;
 use crate::service::entity::runtime::dispatch::activation::ActivationError;
 use crate::service::entity::runtime::dispatch::task::Task;
 use crate::service::entity::runtime::turns::commit::Change;
 use crate::service::entity::runtime::turns::turn::{Input, TurnEnd};
 use crate::service::entity::storage::agenda::Rest;
+use crate::service::entity::storage::attempt::{Attempt, Retry};
 use crate::service::entity::storage::lifecycle::{
     Admission, CRASHED, Event, FailureKind, Life, Lineup, Transition, due_since,
 };
+use crate::service::entity::storage::limit::is_shared_key;
 use crate::service::entity::storage::parked;
 use crate::service::entity::storage::persistence::Cancelled;
+use crate::service::entity::storage::request::Requester;
 use crate::service::entity::storage::store_clock::elapsed_ms;
 use crate::store::pending::{DueRows, IMMEDIATE, PARKED, PendingRow, SCHEDULE_NAME};
 use crate::time::{Recurrence, system_time};
 use crate::trace::Trace;
 
 /// One pass over the due messages of an entity.
-struct Delivery<'a> {
+pub(super) struct Delivery<'a> {
     dispatcher: &'a Arc<Dispatcher>,
-    ticket: &'a Ticket,
-    /// Present if the entity is a task.
-    task: Option<Arc<RunningTask>>,
+    key: &'a Arc<str>,
+    role: Role<'a>,
     began: Instant,
     /// The time at which the entity's shard has opened, on the clock of the store.
     opened_at: u64,
@@ -45,9 +49,17 @@ struct Delivery<'a> {
     last_post: u64,
 }
 
+/// What the entity of a delivery is.
+pub(super) enum Role<'a> {
+    Entity,
+    Task(Arc<RunningTask>),
+    /// One of the concurrent attempts of a shared key.
+    Attempt(&'a Limited),
+}
+
 /// The end of a delivery because of the store or a handoff. The rows remain, and no attempt is
 /// counted.
-struct Abandoned;
+pub(super) struct Abandoned;
 
 struct FailedAttempt {
     failure: Failure,
@@ -64,18 +76,51 @@ impl FailedAttempt {
     }
 }
 
-impl Delivery<'_> {
-    fn life<'a>(&self, row: &'a PendingRow, recurrence: Option<&'a Recurrence>) -> Life<'a> {
-        let is_marked_here = self.dispatcher.marks.contains(self.ticket.key(), row.id, &row.status);
+impl<'a> Delivery<'a> {
+    /// `opened_at` is the time at which the entity's shard has opened.
+    pub(super) fn new(
+        dispatcher: &'a Arc<Dispatcher>,
+        key: &'a Arc<str>,
+        role: Role<'a>,
+        opened_at: Instant,
+    ) -> Self {
+        let opened_at = dispatcher.clock.now().saturating_sub(elapsed_ms(opened_at));
+        Self { dispatcher, key, role, began: now(), opened_at, commits_singly: false, last_post: 0 }
+    }
+
+    fn life<'r>(&self, row: &'r PendingRow, recurrence: Option<&'r Recurrence>) -> Life<'r> {
+        let is_marked_here = self.dispatcher.marks.contains(self.key, row.id, &row.status);
         Life { status: &row.status, recurrence, is_marked_here }
     }
 
-    fn admission(&self, row: &PendingRow) -> Admission {
+    pub(super) fn admission(&self, row: &PendingRow) -> Admission {
         self.life(row, None).admission(self.opened_at)
     }
 
     fn is_task_cancelled(&self) -> bool {
-        self.task.as_ref().is_some_and(|task| task.is_cancelled())
+        matches!(&self.role, Role::Task(task) if task.is_cancelled())
+    }
+
+    /// Returns a future that completes when the task in the row `id` has a cancellation.
+    fn cancellation(&self, id: u64) -> Option<BoxFuture<'static, ()>> {
+        match &self.role {
+            Role::Entity => None,
+            Role::Task(task) => Some(Arc::clone(task).cancelled(id)),
+            Role::Attempt(limited) => Some(Box::pin(limited.cancel.clone().cancelled_owned())),
+        }
+    }
+
+    /// Returns what a task's handler learns about its attempt, unless the entity is no task.
+    fn attempt(&self, requester: &Requester) -> Option<Arc<Attempt>> {
+        let on_begin = match &self.role {
+            Role::Entity => return None,
+            Role::Task(_) => None,
+            Role::Attempt(limited) => Some(limited.on_begin()),
+        };
+        let sender =
+            EntityId::new(requester.kind.as_str().into(), requester.key.as_str().into(), 0);
+        let is_limited = on_begin.is_some();
+        Some(Arc::new(Attempt { sender, is_limited, on_begin, retry: Retry::default().into() }))
     }
 
     fn after(&self, due: &Due, event: Event<'_>) -> Transition {
@@ -87,20 +132,18 @@ impl Task {
     /// Handles some of the entity's due messages.
     pub(crate) async fn deliver(&mut self, cx: &mut Context, ticket: Ticket) {
         let Some(dispatcher) = self.access.runtime.dispatcher.clone() else { return };
-        let Some(ticket) = ticket.start() else { return };
+        let Some(ticket) = ticket.start().filter(|_| !dispatcher.is_halted()) else { return };
         let Some(opened_at) = self.access.with_shard(|local| local.opened_at) else { return };
+        if dispatcher.tasks.is_some() && is_shared_key(ticket.key()) {
+            return Box::pin(self.start_attempts(&dispatcher, ticket, opened_at)).await;
+        }
         for commits_singly in [false, true] {
             self.failed_commit = None;
-            let mut delivery = Delivery {
-                dispatcher: &dispatcher,
-                ticket: &ticket,
-                task: RunningTask::register(&self.access, &dispatcher),
-                began: now(),
-                opened_at: dispatcher.clock.now().saturating_sub(elapsed_ms(opened_at)),
-                commits_singly,
-                last_post: 0,
-            };
-            let rest = self.deliver_due(cx, &mut delivery).await;
+            let role =
+                RunningTask::register(&self.access, &dispatcher).map_or(Role::Entity, Role::Task);
+            let mut delivery = Delivery::new(&dispatcher, ticket.key(), role, opened_at);
+            delivery.commits_singly = commits_singly;
+            let rest = self.deliver_due(cx, &ticket, &mut delivery).await;
             if let (Ok(rest), Ok(())) = (rest, self.settle().await) {
                 let last_post = delivery.last_post;
                 return ticket.finish(last_post, rest);
@@ -110,12 +153,29 @@ impl Task {
         }
     }
 
+    /// Gives one row an outcome, and commits the outcome.
+    pub(super) async fn deliver_alone(
+        &mut self,
+        cx: &mut Context,
+        delivery: &Delivery<'_>,
+        mut row: PendingRow,
+    ) -> Result<(), Abandoned> {
+        if delivery.admission(&row) == Admission::MarkWithBatch {
+            self.mark(delivery, &mut row);
+            self.settle().await?;
+        }
+        let admission = delivery.admission(&row);
+        let delivered = self.deliver_row(cx, delivery, Due::new(row), admission, true).await;
+        self.settle().await.and(delivered.map(drop))
+    }
+
     async fn deliver_due(
         &mut self,
         cx: &mut Context,
+        ticket: &Ticket,
         delivery: &mut Delivery<'_>,
     ) -> Result<Rest, Abandoned> {
-        let mut lineup = self.read_due(delivery).await?;
+        let mut lineup = self.read_due(ticket, delivery).await?;
         let mut turns = 0;
         while let Some(row) = lineup.pop(delivery.dispatcher.clock.now()) {
             if turns > 0 && (turns == MAX_TURNS || !self.may_deliver_more(delivery.began)) {
@@ -123,29 +183,33 @@ impl Task {
             }
             let post = (row.status.due == IMMEDIATE).then_some(row.id);
             let admission = delivery.admission(&row);
-            if admission == Admission::Isolate && !delivery.ticket.isolate() {
+            if admission == Admission::Isolate && !ticket.isolate() {
                 return Ok(Rest::Suspect);
             }
             if self.deliver_row(cx, delivery, Due::new(row), admission, lineup.is_empty()).await? {
                 delivery.last_post = post.unwrap_or(delivery.last_post);
                 turns += 1;
             } else {
-                lineup = self.read_due(delivery).await?;
+                lineup = self.read_due(ticket, delivery).await?;
             }
         }
         Ok(Rest::Due(lineup.next_due()))
     }
 
     /// Reads the due rows after committing all earlier turns.
-    async fn read_due(&mut self, delivery: &Delivery<'_>) -> Result<Lineup, Abandoned> {
-        let Delivery { dispatcher, ticket, .. } = *delivery;
+    async fn read_due(
+        &mut self,
+        ticket: &Ticket,
+        delivery: &Delivery<'_>,
+    ) -> Result<Lineup, Abandoned> {
+        let dispatcher = delivery.dispatcher;
         let mut due = loop {
             self.settle().await?;
             self.cancelled = Cancelled::Nothing;
-            let read = self.access.read_due(dispatcher, ticket.posts_after());
+            let read = self.access.read_due(dispatcher, ticket.posts_after(), &[]);
             let read = self.cancel.run_until_cancelled(read).await;
             let due = read.and_then(Result::ok).ok_or(Abandoned)?;
-            let Some(task) = &delivery.task else { break due };
+            let Role::Task(task) = &delivery.role else { break due };
             let ended = self.cancel.run_until_cancelled(task.end_if_cancelled(&due)).await;
             let Some(writes) = ended.and_then(Result::ok).ok_or(Abandoned)? else { break due };
             self.stage(None, Change { writes, ..Change::default() });
@@ -167,7 +231,7 @@ impl Task {
 
     /// Waits for all commits, and fails if any commit of this delivery has failed. Later posts must
     /// not overtake the affected rows.
-    async fn settle(&mut self) -> Result<(), Abandoned> {
+    pub(super) async fn settle(&mut self) -> Result<(), Abandoned> {
         self.flush().await;
         if self.failed_commit.is_some() { Err(Abandoned) } else { Ok(()) }
     }
@@ -193,8 +257,7 @@ impl Task {
         let Transition::Updated(status) = delivery.life(row, None).after(Event::Mark, 0) else {
             return;
         };
-        let (dispatcher, key) =
-            (Arc::clone(delivery.dispatcher), Arc::clone(delivery.ticket.key()));
+        let (dispatcher, key) = (Arc::clone(delivery.dispatcher), Arc::clone(delivery.key));
         if dispatcher.marks.insert(&key, row.id, &status) {
             let mut writes = self.access.settle_row(row, Transition::Updated(status.clone()));
             let id = row.id;
@@ -286,7 +349,9 @@ impl Task {
             attempt: row.status.attempts.saturating_add(1),
             token,
         }));
+        let attempt = requester.as_ref().and_then(|requester| delivery.attempt(requester));
         cx.extension_mut().outcome = outcome;
+        cx.extension_mut().attempt.clone_from(&attempt);
         let success = delivery.life(row, due.recurrence()).after(Event::Success, now);
         let mut consume = self.access.finish_row(delivery.dispatcher, row, success);
         consume.set_cause(token);
@@ -307,15 +372,22 @@ impl Task {
             message: Some(message),
             envelope: Envelope { reply, trace, ..Envelope::default() },
             consume: Some(consume),
-            cancellation: delivery.task.clone().map(|task| task.cancelled(row.id)),
+            cancellation: delivery.cancellation(row.id),
         };
         match self.turn(cx, input).await {
             TurnEnd::Succeeded | TurnEnd::NotCommitted(_) => Ok(None),
             TurnEnd::Failed(failure) => {
                 // An entity's next reply may differ, and its failed turns have no effect.
-                let is_permanent = delivery.task.is_some()
-                    && recorder.is_some_and(|recorder| recorder.is_unstorable());
-                let kind = if is_permanent { FailureKind::Permanent } else { FailureKind::Handler };
+                let is_unstorable = recorder.is_some_and(|recorder| recorder.is_unstorable());
+                let kind = match attempt.map(|attempt| *attempt.retry.lock()) {
+                    Some(_) if is_unstorable => FailureKind::Permanent,
+                    Some(Retry::Never) => FailureKind::Permanent,
+                    // Without its own token, the row would derive another one from its new time.
+                    Some(Retry::After(delay)) if row.attributes.token.is_some() => {
+                        FailureKind::Delayed(delay)
+                    }
+                    _ => FailureKind::Handler,
+                };
                 Ok(Some(FailedAttempt { failure, kind }))
             }
             TurnEnd::Interrupted => Err(Abandoned),

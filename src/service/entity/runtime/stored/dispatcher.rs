@@ -28,6 +28,7 @@ use crate::node::core::Core;
 use crate::service::entity::ids::shard_of;
 use crate::service::entity::runtime::{EntityRuntime, TurnOptions};
 use crate::service::entity::storage::agenda::{Agenda, Plan, Rest, Wakeup};
+use crate::service::entity::storage::allowances::Allowances;
 use crate::service::entity::storage::declared::Declared;
 use crate::service::entity::storage::marks::Marks;
 use crate::service::entity::storage::persistence::{Commit, EntityStore, PersistError};
@@ -52,6 +53,9 @@ pub(crate) struct Dispatcher {
     pub(crate) counters: DeliveryCounters,
     /// Present if the entities are tasks.
     pub(crate) tasks: Option<RunningTasks>,
+    pub(super) allowances: Mutex<Allowances>,
+    /// Whether this host is leaving, and starts no further deliveries.
+    is_halted: AtomicBool,
     /// Whether `max_in_flight` has been reached since the last check.
     was_saturated: AtomicBool,
     /// Whether [`poll_buckets`](Self::poll_buckets) currently replaces the scans of all ranges.
@@ -109,6 +113,12 @@ pub(crate) struct Ticket {
     is_finished: bool,
 }
 
+/// The share of `max_in_flight` that an attempt of a limited task holds.
+pub(super) struct Place {
+    pub(super) dispatcher: Arc<Dispatcher>,
+    pub(super) key: Arc<str>,
+}
+
 impl Dispatcher {
     pub(crate) fn new(
         core: &Arc<Core>,
@@ -129,6 +139,8 @@ impl Dispatcher {
             backoff: options.backoff,
             keep_replies: options.keep_replies,
             tasks: turns.is_task.then(RunningTasks::default),
+            allowances: Mutex::default(),
+            is_halted: AtomicBool::new(false),
             was_saturated: AtomicBool::new(false),
             is_quiet: AtomicBool::new(false),
             schedules: Schedules::new(options.schedules),
@@ -146,6 +158,9 @@ impl Dispatcher {
             if let Some((_, epoch)) = shards.iter().find(|(opened, _)| *opened == shard) {
                 self.unstored.lock().insert(Arc::clone(key), *epoch);
             }
+        }
+        for &(shard, _) in shards.iter().filter(|_| self.tasks.is_some()) {
+            self.allowances.lock().open(shard, self.clock.instant());
         }
         let mut agenda = self.agenda.lock();
         agenda.delay_first_isolation(self.clock.now());
@@ -186,6 +201,32 @@ impl Dispatcher {
         }
     }
 
+    /// Lets a shared key start further attempts.
+    pub(super) fn resume(&self, key: &Arc<str>) {
+        self.agenda.lock().resume(key);
+        self.changed.notify_one();
+    }
+
+    /// Sets whether no further deliveries start. Returns whether that is a change.
+    pub(crate) fn set_halted(&self, is_halted: bool) -> bool {
+        self.is_halted.swap(is_halted, Ordering::Relaxed) != is_halted
+    }
+
+    pub(crate) fn is_halted(&self) -> bool {
+        self.is_halted.load(Ordering::Relaxed)
+    }
+
+    #[cfg(feature = "admin")]
+    pub(crate) fn running_tasks(&self) -> usize {
+        self.tasks.as_ref().map_or(0, RunningTasks::count) + self.allowances.lock().total_running()
+    }
+
+    /// Returns the shared keys that have running attempts, or wait for their rates.
+    #[cfg(feature = "testkit")]
+    pub(crate) fn limited_keys(&self) -> Vec<Arc<str>> {
+        self.agenda.lock().limited_keys().cloned().collect()
+    }
+
     /// Returns whether `max_in_flight` has been reached since the last call.
     pub(crate) fn take_was_saturated(&self) -> bool {
         self.was_saturated.swap(false, Ordering::Relaxed) || self.agenda.lock().free() == 0
@@ -216,6 +257,7 @@ impl Dispatcher {
         while !core.is_finishing() {
             if refresh_at <= now() {
                 refresh_at = deadline_after(REFRESH_INTERVAL);
+                self.allowances.lock().prune(self.clock.instant());
                 let mut agenda = self.agenda.lock();
                 if !self.is_quiet.load(Ordering::Relaxed) {
                     agenda.refresh();
@@ -364,6 +406,14 @@ impl Ticket {
         (!self.is_finished).then_some(self)
     }
 
+    /// Takes a place for an attempt of a limited task, if one is available.
+    pub(super) fn lend_place(&self) -> Option<Place> {
+        let (dispatcher, key) = (Arc::clone(&self.dispatcher), Arc::clone(self.key()));
+        dispatcher.agenda.lock().lend_place(&key).then_some(())?;
+        dispatcher.counters.tickets_issued.fetch_add(1, Ordering::SeqCst);
+        Some(Place { dispatcher, key })
+    }
+
     /// Returns whether the entity may run messages that are suspected of crashing their hosts.
     pub(crate) fn isolate(&self) -> bool {
         self.dispatcher.agenda.lock().isolate(self.key(), self.dispatcher.clock.now())
@@ -384,6 +434,14 @@ impl Drop for Ticket {
         }
         dispatcher.counters.tickets_returned.fetch_add(1, Ordering::SeqCst);
         dispatcher.changed.notify_one();
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        self.dispatcher.agenda.lock().return_place(&self.key);
+        self.dispatcher.counters.tickets_returned.fetch_add(1, Ordering::SeqCst);
+        self.dispatcher.changed.notify_one();
     }
 }
 

@@ -4,5 +4,6 @@
 pub(super) mod cancellation;
 pub(super) mod delivery;
 pub(crate) mod dispatcher;
+mod limited;
 pub(super) mod rows;
 pub(crate) mod schedules;

@@ -16,6 +16,7 @@ use crate::service::entity::error::report;
 use crate::service::entity::runtime::dispatch::message::AnyMessage;
 use crate::service::entity::runtime::turns::access::Access;
 use crate::service::entity::storage::lifecycle::Transition;
+use crate::service::entity::storage::limit::is_shared_key;
 use crate::service::entity::storage::persistence::{PersistError, Writes, token_of};
 use crate::service::entity::storage::request::{
     self, GaveUp, OUTCOME, Outcome, Request, RequestResult, Requester, is_request,
@@ -58,7 +59,7 @@ impl Access {
         for op in writes.ops() {
             let WriteOp::Pending { kind, key, change } = op else { continue };
             let due = match change {
-                PendingChange::Put(row) if row.format == request::CANCEL => {
+                PendingChange::Put(row) if request::is_cancellation(&row.format) => {
                     dispatcher.hosts.notify_cancelled(&self.core, kind, key);
                     continue;
                 }
@@ -81,12 +82,14 @@ impl Access {
         &self,
         dispatcher: &Dispatcher,
         posts_after: u64,
+        except: &[u64],
     ) -> Result<DueRows, PersistError> {
         let Some(store) = &self.runtime.store else { return Ok(DueRows::default()) };
         self.runtime.membership.wait_until_confirmed().await;
         let clock = &dispatcher.clock;
-        let read =
-            |entity| async move { store.due_rows((self.shard, &entity), posts_after, clock).await };
+        let read = |entity| async move {
+            store.due_rows((self.shard, &entity), posts_after, except, clock).await
+        };
         self.in_current_epoch(read).await
     }
 
@@ -110,7 +113,7 @@ impl Access {
             message.map(|message| Content { message, requester: None, outcome: None })
         };
         if is_request(&row.format) {
-            let Request { requester, message } = Request::decode(&row.message)?;
+            let Request { requester, message, .. } = Request::decode(&row.message)?;
             Ok(Content { requester: Some(requester), ..decode(&message.format, &message.bytes.0)? })
         } else if row.format == OUTCOME {
             let Outcome { then, result } = request::decode(&row.message)?;
@@ -165,6 +168,10 @@ impl Access {
     pub(crate) fn is_unwanted(&self, dispatcher: &Dispatcher, row: &PendingRow) -> bool {
         if self.is_undeclared(dispatcher, row) {
             tracing::info!(entity = ?self.entity, "deleting a schedule that no host declares");
+            return true;
+        }
+        // An earlier release has erased the sender of a limited task, whose row is gone.
+        if row.format == request::CANCEL && is_shared_key(&self.entity.key) {
             return true;
         }
         let is_orphaned = self.runtime.turns.is_task && row.format == OUTCOME;

@@ -11,8 +11,11 @@ use std::sync::Arc;
 
 use super::access::Access;
 use crate::service::entity::storage::lifecycle::{due_since, timed};
+use crate::service::entity::storage::limit::is_shared_key;
 use crate::service::entity::storage::persistence::{Commit, PersistError, Writes};
-use crate::service::entity::storage::request::{CANCEL, Request, Requester, TASK, is_request};
+use crate::service::entity::storage::request::{
+    CANCEL, Cancellation, Request, Requester, TASK, is_request,
+};
 use crate::store::pending::{Attributes, IMMEDIATE, PendingChange, PendingRow, RowStatus};
 use crate::store::pending_listing::{ListedRow, Selection};
 use crate::store::{Store, WriteOp};
@@ -85,6 +88,9 @@ impl Access {
         if row.format == TASK {
             let clock = self.runtime.dispatcher.as_ref().map(|dispatcher| &dispatcher.clock);
             let scheduled = clock.map_or(0, |clock| clock.now());
+            if let Some(token) = row.attributes.token.filter(|_| is_shared_key(&row.key)) {
+                return Cancellation { is_erased: true }.row(token, scheduled);
+            }
             let status = RowStatus { scheduled, ..RowStatus::default() };
             return PendingRow::post(
                 status,
@@ -92,10 +98,9 @@ impl Access {
                 Attributes::default(),
             );
         }
-        let Request { requester, message } = request;
         let post_id = (row.status.due == IMMEDIATE).then_some(row.id);
-        let request =
-            Request { requester: Requester::erased(requester.accepted, post_id), message };
+        let requester = Requester::erased(request.requester.accepted, post_id);
+        let request = Request { requester, ..request };
         // As a post, the copy would go to the end of the line, because it has a new ID.
         let status = RowStatus { scheduled: row.status.scheduled, ..timed(due_since(&row.status)) };
         let default_token = || self.default_token(kind, &row.key, row.id, &row.status);

@@ -12,11 +12,14 @@
 //! starts at the cursor, so it passes each post once, however long the backlog is. An entity that
 //! may leave posts behind moves the cursor back.
 
-use std::collections::VecDeque;
+mod limited;
+
+use std::collections::{BTreeSet, VecDeque};
 use std::num::NonZeroU64;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
+pub(crate) use self::limited::Hold;
 use crate::deterministic::{HashMap, HashSet};
 use crate::store::pending::{
     BUCKET_SHIFT, DueBucket, DueKey, DueKeys, DueScan, Horizon, IMMEDIATE, PARKED, ScanRange,
@@ -35,7 +38,7 @@ pub(crate) struct Agenda {
     next_range: usize,
     horizon: Horizon,
     busy: HashMap<Arc<str>, Busy>,
-    /// The number of busy entities that [have a place](Phase::has_place).
+    /// The number of busy entities that [have a place](Phase::has_place), and of lent places.
     placed: usize,
     max_placed: usize,
     queued: VecDeque<Arc<str>>,
@@ -44,6 +47,10 @@ pub(crate) struct Agenda {
     /// The cooling entities, each with the time of its retry.
     cooling: VecDeque<(Arc<str>, u64)>,
     suspects: VecDeque<Arc<str>>,
+    /// The keys in [`Phase::Limited`], by the end of their wait.
+    limited: BTreeSet<(u64, Arc<str>)>,
+    /// The time of the latest [`plan`](Self::plan).
+    planned_at: u64,
     /// The entity that may run a suspected message, and the time at which its permission ends.
     /// The key is empty while no entity may.
     isolated: Option<(Arc<str>, u64)>,
@@ -79,7 +86,7 @@ struct Busy {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Running,
-    /// Woken, but still in a turn for another message.
+    /// Woken, but still in a turn for another message, or has lent its place.
     Waiting,
     /// Has more due messages, and waits for a place.
     Queued,
@@ -87,6 +94,7 @@ enum Phase {
     Cooling,
     /// Waits until it may run a suspected message.
     Suspect,
+    Limited(Hold),
 }
 
 /// The next step of the dispatcher.
@@ -112,6 +120,8 @@ pub(crate) enum Rest {
     Due(Option<u64>),
     /// The next message has to run in isolation.
     Suspect,
+    /// The entity is a shared key that has running attempts, or waits for its rate.
+    Limited(Hold),
 }
 
 impl Phase {
@@ -138,6 +148,8 @@ impl Agenda {
             is_queue_next: false,
             cooling: VecDeque::new(),
             suspects: VecDeque::new(),
+            limited: BTreeSet::new(),
+            planned_at: 0,
             isolated: None,
         }
     }
@@ -146,6 +158,9 @@ impl Agenda {
         let ranges = self.ranges_of(shard);
         let state = RangeState { is_hosted, is_stale: is_hosted, ..RangeState::default() };
         self.ranges.get_mut(ranges).unwrap_or_default().fill(state);
+        if !is_hosted {
+            self.drop_foreign_holds();
+        }
     }
 
     /// Keeps suspects waiting if this host has no shards yet. A host in an unrelated crash loop
@@ -207,13 +222,17 @@ impl Agenda {
     /// Returns the step to take now, if any.
     pub(crate) fn plan(&mut self, now: u64) -> Option<Plan> {
         self.end_cooldowns(now);
+        self.end_holds(now);
         self.pass_isolation(now);
         let can_wake = self.free() > 0 && !self.queued.is_empty();
         let scan = if can_wake && self.is_queue_next { None } else { self.plan_scan(now) };
         if scan.is_none() && !can_wake {
             return None;
         }
-        self.is_queue_next = scan.is_some();
+        // A refresh without a free place wakes nobody, and must not use up the turn of the scans.
+        if self.free() > 0 {
+            self.is_queue_next = scan.is_some();
+        }
         Some(scan.map_or_else(|| Plan::Wake(self.wake_queued()), Plan::Scan))
     }
 
@@ -244,6 +263,12 @@ impl Agenda {
         for (key, busy) in self.busy.iter_mut().filter(|(_, busy)| selected.contains(&busy.range)) {
             busy.was_skipped = true;
             except.push(Arc::clone(key));
+        }
+        for key in &except {
+            let phase = self.busy.get(key).map(|busy| busy.phase);
+            if matches!(phase, Some(Phase::Limited(hold)) if hold.has_attempts) {
+                self.enqueue(key);
+            }
         }
         Some(DueScan { kind: Arc::clone(&self.kind), ranges, limit, except, horizon: self.horizon })
     }
@@ -277,7 +302,7 @@ impl Agenda {
         let mut woken = Vec::new();
         let mut counts = HashMap::<(usize, bool), usize>::default();
         for DueKey { key, due, id } in found.keys {
-            let range = usize::from(slot_of(&key) >> self.shift);
+            let range = self.range_of(&key);
             let Some(state) = self.ranges.get(range).filter(|state| state.is_hosted) else {
                 continue;
             };
@@ -301,7 +326,7 @@ impl Agenda {
     /// Wakes a cancelled task even if no place is free, because the task runs no handler. Returns
     /// `None` if the task is awake already, or has to wait for a scan.
     pub(crate) fn wake_cancelled(&mut self, key: &Arc<str>) -> Option<Wakeup> {
-        let range = usize::from(slot_of(key) >> self.shift);
+        let range = self.range_of(key);
         let excess = self.placed.saturating_sub(self.max_placed);
         self.ranges.get(range).filter(|state| state.is_hosted && excess < MAX_QUEUED)?;
         match self.busy.get(key).map(|busy| busy.phase) {
@@ -311,6 +336,7 @@ impl Agenda {
                 self.suspects.retain(|other| other != key);
                 self.set_phase(key, Phase::Running);
             }
+            Some(Phase::Limited(_)) => _ = self.set_phase(key, Phase::Running),
             Some(Phase::Running | Phase::Waiting | Phase::Cooling) => return None,
         }
         Some(Wakeup { key: Arc::clone(key), posts_after: 0 })
@@ -345,7 +371,8 @@ impl Agenda {
 
     /// Records that an entity has committed its messages, including its posts up to `last_post`.
     pub(crate) fn finish(&mut self, key: &Arc<str>, last_post: u64, rest: Rest) {
-        self.isolated.take_if(|(holder, _)| holder == key);
+        let is_isolating = matches!(rest, Rest::Limited(hold) if hold.is_isolating);
+        self.isolated.take_if(|(holder, _)| holder == key && !is_isolating);
         let Some(busy) = self.busy.get_mut(key) else { return };
         busy.floor = busy.floor.max(last_post.min(busy.visible));
         match rest {
@@ -355,6 +382,7 @@ impl Agenda {
                 self.suspects.push_back(Arc::clone(key));
             }
             Rest::Suspect => self.enqueue(key),
+            Rest::Limited(hold) => self.hold(key, hold, self.planned_at),
             Rest::Due(next_due) => {
                 let Some(busy) = self.remove(key) else { return };
                 if let Some(due) = next_due {
@@ -384,6 +412,7 @@ impl Agenda {
         let isolation = self.isolated.as_ref().filter(|_| !self.suspects.is_empty());
         due.chain(self.cooling.front().map(|(_, retry_at)| *retry_at))
             .chain(isolation.map(|(_, until)| *until))
+            .chain(self.limited.first().map(|(until, _)| *until))
             .min()
     }
 
@@ -400,7 +429,15 @@ impl Agenda {
     }
 
     fn set_phase(&mut self, key: &str, phase: Phase) -> Option<&mut Busy> {
-        let busy = self.busy.get_mut(key)?;
+        let (key, Busy { phase: previous, .. }) = self.busy.get_key_value(key)?;
+        let key = Arc::clone(key);
+        if let Phase::Limited(hold) = previous {
+            self.limited.remove(&(hold.until, Arc::clone(&key)));
+        }
+        if let Phase::Limited(hold) = phase {
+            self.limited.insert((hold.until, Arc::clone(&key)));
+        }
+        let busy = self.busy.get_mut(&key)?;
         self.placed -= usize::from(busy.phase.has_place());
         self.placed += usize::from(phase.has_place());
         busy.phase = phase;
@@ -408,7 +445,9 @@ impl Agenda {
     }
 
     fn remove(&mut self, key: &str) -> Option<Busy> {
-        self.busy.remove(key).inspect(|busy| self.placed -= usize::from(busy.phase.has_place()))
+        // This phase has no place and no entry in `limited`.
+        self.set_phase(key, Phase::Waiting)?;
+        self.busy.remove(key)
     }
 
     /// Wakes an entity again when a place is free. If the queue is full, a scan finds the entity.
@@ -467,6 +506,10 @@ impl Agenda {
         let is_earlier = range.due.is_none_or(|known| due < known);
         range.due = if is_earlier { Some(due) } else { range.due };
         is_earlier
+    }
+
+    fn range_of(&self, key: &str) -> usize {
+        usize::from(slot_of(key) >> self.shift)
     }
 
     fn ranges_of(&self, shard: u16) -> Range<usize> {

@@ -104,8 +104,10 @@ pub(crate) enum FailureKind {
     BeforeHandler,
     /// The handler or its commit has failed.
     Handler,
-    /// A task has returned an output that cannot be stored. Another attempt would only repeat the
-    /// task's external effect.
+    /// The handler of a task has failed, and has named the delay of the retry.
+    Delayed(Duration),
+    /// A task has given up, or has returned an output that cannot be stored. Another attempt would
+    /// only repeat the task's external effect.
     Permanent,
 }
 
@@ -177,6 +179,10 @@ impl Life<'_> {
                     || status.attempts.saturating_add(1) >= max_attempts =>
             {
                 Transition::Exhausted(self.next(now).unwrap_or_else(|| self.failed(PARKED, error)))
+            }
+            (_, Event::Failure { error, kind: FailureKind::Delayed(delay), .. }) => {
+                let due = now + ms(delay.min(MAX_NAMED_DELAY));
+                Transition::Updated(RowStatus { scheduled: due, ..self.failed(due, error) })
             }
             (_, Event::Failure { error, backoff, random, .. }) => {
                 let delay = ms(backoff.delay_after(status.attempts));
@@ -329,6 +335,11 @@ pub(crate) fn timed(scheduled: u64) -> RowStatus {
     RowStatus { due: scheduled.max(IMMEDIATE + 1), scheduled, ..RowStatus::default() }
 }
 
+/// Returns whether a task waits for a [delay that it has named](FailureKind::Delayed).
+pub(crate) fn has_named_delay(status: &RowStatus) -> bool {
+    status.attempts > 0 && status.scheduled == status.due
+}
+
 /// Returns the time since which a row has been due.
 pub(crate) fn due_since(status: &RowStatus) -> u64 {
     if status.due == IMMEDIATE { status.scheduled } else { status.due }
@@ -352,6 +363,7 @@ pub(crate) const CRASHED: &str = "several hosts in a row stopped without complet
 /// The shortest and the longest pause before the trial of a reminder that has crashed its hosts.
 const MIN_TRIAL_PAUSE_MS: u64 = 60_000;
 const MAX_TRIAL_PAUSE_MS: u64 = 6 * 3_600_000;
+const MAX_NAMED_DELAY: Duration = Duration::from_secs(365 * 24 * 3_600);
 /// The length at which a stored error is cut off.
 const MAX_ERROR_CHARS: usize = 1_024;
 

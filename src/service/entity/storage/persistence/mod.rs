@@ -20,7 +20,7 @@ pub(crate) use crate::service::journal::Version;
 use crate::service::journal::{Emitter, JournalError, Store, StoreError};
 pub(crate) use crate::store::collections::Revision;
 pub(crate) use crate::store::indexes::{Entries, IndexValues};
-use crate::store::pending::{BucketQuery, DueBucket, DueKeys, DueRows, DueScan};
+use crate::store::pending::{BucketQuery, DueBucket, DueKeys, DueQuery, DueRows, DueScan};
 use crate::store::receipts::{ReceiptQuery, StoredReplies};
 use crate::store::{EncodedState, Outcome, WriteError, WriteOp};
 
@@ -170,11 +170,14 @@ impl EntityStore {
         &self,
         (shard, entity): (u16, &EntityId),
         posts_after: u64,
+        except: &[u64],
         clock: &StoreClock,
     ) -> Result<DueRows, PersistError> {
         self.claim(shard, entity.number).await?;
         let requested_at = clock.instant();
-        let rows = self.store.due_rows(&self.kind, &entity.key, posts_after, clock.now()).await;
+        let (kind, key) = (Arc::clone(&self.kind), Arc::clone(&entity.key));
+        let query = DueQuery { kind, key, posts_after, except: except.to_vec(), now: clock.now() };
+        let rows = self.store.due_rows(query).await;
         let rows = rows.map_err(PersistError::from_store)?;
         clock.observe(requested_at, rows.server_time);
         Ok(rows.value)

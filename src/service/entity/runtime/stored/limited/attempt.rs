@@ -1,0 +1,128 @@
+//! One attempt of a limited task, which runs beside the other attempts of its key.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use crate::node::clock::now;
+use crate::service::entity::ids::HANDLING;
+use crate::service::entity::runtime::dispatch::task::Task;
+use crate::service::entity::runtime::stored::delivery::{Abandoned, Delivery, Role};
+use crate::service::entity::runtime::stored::dispatcher::Place;
+use crate::service::entity::runtime::turns::access::Access;
+use crate::service::entity::storage::allowances::Running;
+use crate::service::entity::storage::attempt::OnBegin;
+use crate::service::entity::storage::limit::Quota;
+use crate::store::pending::PendingRow;
+
+/// An attempt's share of its limit. Dropping the value lets the key start its next attempt.
+pub(in crate::service::entity::runtime::stored) struct Limited {
+    /// The ID of the task's row.
+    id: u64,
+    /// Drops the handler, because the task has a cancellation.
+    pub(in crate::service::entity::runtime::stored) cancel: CancellationToken,
+    place: Place,
+}
+
+/// An attempt's turn in its shard, for which a handoff and a shutdown wait.
+struct Turn {
+    access: Access,
+    began: Instant,
+}
+
+impl Limited {
+    pub(super) fn admit(
+        place: Place,
+        row: &PendingRow,
+        token: u128,
+        quota: Quota,
+        is_isolated: bool,
+    ) -> Self {
+        let (id, cancel) = (row.id, CancellationToken::new());
+        let reserved = quota.rate().map(|rate| rate.interval);
+        let running = Running { id, token, is_isolated, cancel: cancel.clone(), reserved };
+        let Place { dispatcher, key } = &place;
+        dispatcher.allowances.lock().admit(key, running, dispatcher.clock.instant());
+        Self { id, cancel, place }
+    }
+
+    /// Runs the attempt in the background. Fails if the shard admits no further turns.
+    pub(super) fn spawn(
+        self,
+        access: &Access,
+        row: PendingRow,
+        opened_at: Instant,
+    ) -> Result<(), Abandoned> {
+        let is_stopping = access.core.is_finishing() || self.place.dispatcher.is_halted();
+        let (mut task, turn) =
+            (!is_stopping).then(|| Turn::begin(access)).flatten().ok_or(Abandoned)?;
+        let running = async move {
+            let Place { dispatcher, key } = &self.place;
+            let delivery = Delivery::new(dispatcher, key, Role::Attempt(&self), opened_at);
+            let delivered = task.deliver_alone(&mut task.context(), &delivery, row).await;
+            drop(turn);
+            // The row is still due, and must not be retried in a loop.
+            if delivered.is_err() && !task.cancel.is_cancelled() {
+                self.cancel.run_until_cancelled(sleep(COOLDOWN)).await;
+            }
+        };
+        access.core.tasks.spawn_actor(HANDLING.scope(access.entity.clone(), running));
+        Ok(())
+    }
+
+    /// Returns the function that uses up the attempt's share of the rate.
+    pub(in crate::service::entity::runtime::stored) fn on_begin(&self) -> OnBegin {
+        let (dispatcher, key) = (Arc::clone(&self.place.dispatcher), Arc::clone(&self.place.key));
+        let id = self.id;
+        Box::new(move || {
+            let is_awaited =
+                dispatcher.allowances.lock().begin(&key, id, dispatcher.clock.instant());
+            if is_awaited {
+                dispatcher.resume(&key);
+            }
+        })
+    }
+}
+
+impl Drop for Limited {
+    fn drop(&mut self) {
+        let Place { dispatcher, key } = &self.place;
+        dispatcher.allowances.lock().end(key, self.id, dispatcher.clock.instant());
+    }
+}
+
+impl Turn {
+    fn begin(access: &Access) -> Option<(Task, Self)> {
+        let began = now();
+        let task = access.with_shard(|local| {
+            (local.gate.admits_wakeups() && local.epoch == access.entity.number).then_some(())?;
+            local.gate.turn_began();
+            local.attempts.push(began);
+            Some(Task::without_actor(access.clone(), local))
+        })??;
+        access.runtime.tasks.fetch_add(1, Ordering::Relaxed);
+        Some((task, Self { access: access.clone(), began }))
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        let needs_poll = self.access.with_shard(|local| {
+            local.gate.turn_ended(self.began, now());
+            if let Some(index) = local.attempts.iter().position(|began| *began == self.began) {
+                local.attempts.remove(index);
+            }
+            local.gate.needs_poll()
+        });
+        self.access.runtime.tasks.fetch_sub(1, Ordering::Release);
+        if needs_poll == Some(true) {
+            self.access.runtime.progress.notify_waiters();
+        }
+    }
+}
+
+/// The delay after an attempt that the store or a handoff has interrupted.
+const COOLDOWN: Duration = Duration::from_millis(250);

@@ -1,0 +1,156 @@
+//! What the limited tasks of a host have used of their limits. This is a state machine without I/O.
+//!
+//! A shared key has one owner, so the owner's memory suffices to enforce a limit across the
+//! cluster. A new owner does not know the starts of its predecessor, and begins with no allowance.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio_util::sync::CancellationToken;
+
+use super::limit::{Quota, Rate};
+use crate::deterministic::HashMap;
+
+/// The shared keys that have running attempts, or whose allowance has not refilled yet.
+#[derive(Debug, Default)]
+pub(crate) struct Allowances {
+    by_key: HashMap<Arc<str>, Usage>,
+    /// The time at which each shard has opened.
+    opened_at: HashMap<u16, Instant>,
+    /// The latest time at which allowances were forgotten, because the table was full.
+    forgotten_at: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct Usage {
+    running: Vec<Running>,
+    /// The time from which the allowance is full.
+    refilled_at: Instant,
+    /// Whether the next start waits until an admitted attempt has begun.
+    awaits_begin: bool,
+}
+
+/// An admitted attempt.
+#[derive(Debug)]
+pub(crate) struct Running {
+    /// The ID of the task's row.
+    pub(crate) id: u64,
+    pub(crate) token: u128,
+    /// Whether the attempt is suspected of crashing its hosts, and must run alone.
+    pub(crate) is_isolated: bool,
+    pub(crate) cancel: CancellationToken,
+    /// The share of the allowance that the attempt takes when its handler begins. An attempt that
+    /// is delayed until then must not add to the burst of later attempts.
+    pub(crate) reserved: Option<Duration>,
+}
+
+/// The reason why the next attempt of a key cannot start yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Wait {
+    /// A running attempt has to begin or end first.
+    Attempt,
+    Until(Instant),
+}
+
+impl Allowances {
+    pub(crate) fn open(&mut self, shard: u16, now: Instant) {
+        self.opened_at.insert(shard, now);
+    }
+
+    /// Checks whether one more attempt with this quota may start.
+    pub(crate) fn check(
+        &mut self,
+        (shard, key): (u16, &Arc<str>),
+        quota: Quota,
+        now: Instant,
+    ) -> Result<(), Wait> {
+        let known_since = self.opened_at.get(&shard).copied().max(self.forgotten_at).unwrap_or(now);
+        let usage = self.usage(key, now);
+        let is_full =
+            quota.concurrency.is_some_and(|most| count(usage.running.iter()) >= most.get());
+        if is_full || usage.is_isolating() {
+            return Err(Wait::Attempt);
+        }
+        let Some(Rate { interval, burst }) = quota.rate() else { return Ok(()) };
+        let emptied = known_since + interval * (burst - 1) + interval.min(MAX_FIRST_WAIT);
+        usage.refilled_at = usage.refilled_at.max(emptied);
+        let reserved = count(usage.running.iter().filter(|running| running.reserved.is_some()));
+        usage.awaits_begin = reserved >= burst;
+        if usage.awaits_begin {
+            return Err(Wait::Attempt);
+        }
+        let missing = usage.refilled_at.saturating_duration_since(now);
+        match missing.saturating_sub(interval * (burst - reserved - 1)) {
+            Duration::ZERO => Ok(()),
+            wait => Err(Wait::Until(now + wait)),
+        }
+    }
+
+    /// Records an attempt that has passed the [check](Self::check).
+    pub(crate) fn admit(&mut self, key: &Arc<str>, attempt: Running, now: Instant) {
+        self.usage(key, now).running.push(attempt);
+    }
+
+    /// Records that the handler of an attempt begins. Returns whether a start was waiting for that.
+    pub(crate) fn begin(&mut self, key: &str, id: u64, now: Instant) -> bool {
+        let Some(usage) = self.by_key.get_mut(key) else { return false };
+        let attempt = usage.running.iter_mut().find(|running| running.id == id);
+        if let Some(interval) = attempt.and_then(|attempt| attempt.reserved.take()) {
+            usage.refilled_at = usage.refilled_at.max(now) + interval;
+        }
+        std::mem::take(&mut usage.awaits_begin)
+    }
+
+    pub(crate) fn end(&mut self, key: &str, id: u64, now: Instant) {
+        let Some(usage) = self.by_key.get_mut(key) else { return };
+        usage.running.retain(|running| running.id != id);
+        if !usage.is_needed(now) {
+            self.by_key.remove(key);
+        }
+    }
+
+    pub(crate) fn running(&self, key: &str) -> &[Running] {
+        self.by_key.get(key).map_or(&[], |usage| &usage.running)
+    }
+
+    /// Returns the number of running attempts of all keys.
+    #[cfg(feature = "admin")]
+    pub(crate) fn total_running(&self) -> usize {
+        self.by_key.values().map(|usage| usage.running.len()).sum()
+    }
+
+    /// Forgets the keys whose allowance has refilled.
+    pub(crate) fn prune(&mut self, now: Instant) {
+        self.by_key.retain(|_, usage| usage.is_needed(now));
+        self.by_key.shrink_to(2 * self.by_key.len());
+    }
+
+    fn usage(&mut self, key: &Arc<str>, now: Instant) -> &mut Usage {
+        if self.by_key.len() >= MAX_KEYS && !self.by_key.contains_key(key) {
+            self.by_key.retain(|_, usage| !usage.running.is_empty());
+            self.forgotten_at = Some(now);
+        }
+        let unused = || Usage { running: Vec::new(), refilled_at: now, awaits_begin: false };
+        self.by_key.entry(Arc::clone(key)).or_insert_with(unused)
+    }
+}
+
+impl Usage {
+    fn is_needed(&self, now: Instant) -> bool {
+        !self.running.is_empty() || self.refilled_at > now
+    }
+
+    fn is_isolating(&self) -> bool {
+        self.running.iter().any(|running| running.is_isolated)
+    }
+}
+
+fn count<'a>(attempts: impl Iterator<Item = &'a Running>) -> u32 {
+    u32::try_from(attempts.count()).unwrap_or(u32::MAX)
+}
+
+/// The longest wait for the first start in a shard that has just opened. Without this bound, a
+/// task with a rate of one per day would never start in a cluster that is deployed daily.
+const MAX_FIRST_WAIT: Duration = Duration::from_secs(60);
+/// The number of keys at which all keys start over without an allowance, as in a new shard.
+const MAX_KEYS: usize = 250_000;

@@ -1,0 +1,113 @@
+//! The limits of tasks: how they are declared and stored, and the keys that their tasks share.
+
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use super::persistence::token_of;
+use crate::codec::{Bincode, RemoteMessage};
+use crate::wire::TEXT_LIMIT;
+
+/// A limit on the tasks of one kind that have the same key, such as a tenant. The limit holds
+/// across the cluster.
+///
+/// Return a limit from [`Task::limit`](crate::entity::Task::limit). The tasks of a key wait in the
+/// store, in order, and do not delay the tasks of other keys.
+///
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+/// use tellwire::entity::Limit;
+///
+/// let limit = Limit::per("tenant-7").concurrency(8).rate(100, Duration::from_secs(60));
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[must_use]
+pub struct Limit {
+    /// The key under which the tasks are stored.
+    pub(crate) shared_key: String,
+    pub(crate) quota: Quota,
+}
+
+/// The numbers of a limit, which are stored with each task.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Quota {
+    pub(crate) concurrency: Option<NonZeroU32>,
+    /// The number of starts, and the period in microseconds.
+    rate: Option<(NonZeroU32, u64)>,
+}
+
+/// A token bucket for the starts of attempts.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Rate {
+    /// The time in which the allowance grows by one start.
+    pub(crate) interval: Duration,
+    /// The largest allowance, which is at least 1.
+    pub(crate) burst: u32,
+}
+
+impl Limit {
+    /// Creates a limit for the tasks with this key, which can be any text. A constant key limits
+    /// all tasks of the kind, and the sender's key gives each sender a fair share.
+    pub fn per(key: impl AsRef<str>) -> Self {
+        let key = key.as_ref();
+        let shared_key = if PREFIX.len() + key.len() <= TEXT_LIMIT {
+            format!("{PREFIX}{key}")
+        } else {
+            format!("{PREFIX}{:032x}", token_of(Sha256::new_with_prefix(key)))
+        };
+        Self { shared_key, quota: Quota::default() }
+    }
+
+    /// Sets how many attempts may run at once. The minimum is 1. A task that waits for a retry
+    /// does not count.
+    pub fn concurrency(mut self, attempts: u32) -> Self {
+        self.quota.concurrency = Some(at_least_one(attempts));
+        self
+    }
+
+    /// Sets how many attempts may start in a period, including retries. The minimum is 1, and the
+    /// period is at most a year.
+    ///
+    /// The starts are spaced evenly. After a pause, up to `concurrency` attempts start at once, or
+    /// without a `concurrency`, those of one second. A period can thus have that many more starts,
+    /// but never more than twice `starts`.
+    pub fn rate(mut self, starts: u32, period: Duration) -> Self {
+        let micros = u64::try_from(period.as_micros()).unwrap_or(u64::MAX);
+        self.quota.rate = Some((at_least_one(starts), micros));
+        self
+    }
+}
+
+impl Quota {
+    pub(crate) fn rate(self) -> Option<Rate> {
+        let (starts, micros) = self.rate?;
+        let interval = Duration::from_micros(micros).min(MAX_PERIOD) / starts.get();
+        let per_second = Duration::from_secs(1).as_nanos().div_ceil(interval.as_nanos().max(1));
+        let per_second = u32::try_from(per_second).unwrap_or(u32::MAX);
+        let burst = self.concurrency.map_or(per_second, NonZeroU32::get).min(starts.get());
+        Some(Rate { interval, burst })
+    }
+}
+
+/// Exactly the releases that support limits list this manifest.
+impl RemoteMessage for Quota {
+    const MANIFEST: &'static str = "tellwire.v1.TaskLimit";
+    type Codec = Bincode;
+}
+
+/// Returns whether the key of a task's row is shared by the tasks of a limit. Any other task has
+/// its token as its key.
+pub(crate) fn is_shared_key(key: &str) -> bool {
+    key.starts_with(PREFIX)
+}
+
+fn at_least_one(count: u32) -> NonZeroU32 {
+    NonZeroU32::new(count).unwrap_or(NonZeroU32::MIN)
+}
+
+const PREFIX: &str = "limit/";
+const MAX_PERIOD: Duration = Duration::from_secs(365 * 24 * 3_600);
