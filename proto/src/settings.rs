@@ -32,6 +32,8 @@ pub struct Settings {
     pub state: StateSettings,
     /// Limits of the entities on this node.
     pub entity: EntitySettings,
+    /// Limits of the subscriptions to groups.
+    pub publish: PublishSettings,
 }
 
 /// Timeouts and backoff of the association with each peer.
@@ -349,6 +351,30 @@ impl Default for ClusterTaskSettings {
     }
 }
 
+/// Limits of the subscriptions to groups. Use the same values on all nodes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PublishSettings {
+    /// Bytes of the distinct groups and labels to which a node subscribes. Each counts 512 bytes
+    /// and its text. A client gets a quarter, and all clients of a member together get half. Every
+    /// member also holds the groups and labels of all other members.
+    ///
+    /// Default: 256 MiB. Range: at least 16 KiB.
+    pub max_subscription_bytes: usize,
+    /// Bytes of the published messages that wait for a node's subscriptions and clients. Above
+    /// half, each keeps at most 64 KiB, and a subscription that is not read for a second is
+    /// emptied.
+    ///
+    /// Default: 256 MiB. Range: at least 1 MiB.
+    pub max_queued_bytes: usize,
+}
+
+impl Default for PublishSettings {
+    fn default() -> Self {
+        Self { max_subscription_bytes: 256 * MIB, max_queued_bytes: 256 * MIB }
+    }
+}
+
 /// Limits and replication of shared state. Use the same values on all members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -510,6 +536,7 @@ impl Settings {
             cluster: ClusterTaskSettings::default(),
             state: StateSettings::default(),
             entity: EntitySettings::default(),
+            publish: PublishSettings::default(),
         }
     }
 
@@ -540,6 +567,8 @@ impl Settings {
         self.inbound.check()?;
         ensure("observe.stream_capacity", self.observe.stream_capacity, 1..=MAX_STREAM_CAPACITY)?;
         self.state.check()?;
+        ensure("publish.max_subscription_bytes", self.publish.max_subscription_bytes, 16 * KIB..)?;
+        ensure("publish.max_queued_bytes", self.publish.max_queued_bytes, MIB..)?;
         ensure("entity.max_waiting", self.entity.max_waiting, KIB..)?;
         if let Some(entry) = parse_ignored(&self.entity.ignore).find_map(Result::err) {
             let reason =
@@ -628,7 +657,7 @@ impl ClusterTaskSettings {
 settings_serde! {
     Settings {
         association: Nested, outbox: Nested, inbound: Nested, observe: Nested, cluster: Nested,
-        state: Nested, entity: Nested,
+        state: Nested, entity: Nested, publish: Nested,
     }
     AssociationSettings {
         connect_timeout: Time, handshake_timeout: Time, backoff_min: Time, backoff_max: Time,
@@ -654,6 +683,7 @@ settings_serde! {
         remember_removals: Time,
     }
     EntitySettings { max_waiting: Size, ignore: Plain }
+    PublishSettings { max_subscription_bytes: Size, max_queued_bytes: Size }
 }
 
 /// A setting is outside its documented range. The message names the value and the allowed range.

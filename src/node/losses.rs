@@ -23,6 +23,9 @@ pub(crate) struct Losses {
 /// A lost query is not a dead letter, because the query is not an application message and its
 /// caller is notified.
 pub(crate) const ADMIN_PATH: &str = "/system/admin";
+/// The path at which nodes accept published messages for their actors. Nothing repeats such a
+/// message, so its loss is a dead letter although its type belongs to a service.
+pub(crate) const PUBLISHED_PATH: &str = "/published";
 
 impl Losses {
     pub(crate) fn new(observers: &Arc<Observers>, services: &Arc<Services>) -> Self {
@@ -150,6 +153,7 @@ impl Losses {
         let (Undelivered::Tell { manifest, .. } | Undelivered::Reply { manifest, .. }) =
             undelivered;
         self.services.owns_wire_name(manifest)
+            && !matches!(undelivered, Undelivered::Tell { target: PUBLISHED_PATH, .. })
             || matches!(undelivered, Undelivered::Tell { target: ADMIN_PATH, ask: Some(_), .. })
     }
 

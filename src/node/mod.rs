@@ -16,7 +16,7 @@ mod error;
 pub(crate) mod fd_limit;
 pub(crate) mod gate;
 pub(crate) mod hooks;
-mod inbound;
+pub(crate) mod inbound;
 mod link;
 mod load_shedder;
 pub(crate) mod losses;

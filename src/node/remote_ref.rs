@@ -625,6 +625,7 @@ impl RemoteRef {
     fn offer_for_service(&self, tell: &Outgoing<'_>) -> Result<Option<Position>, OfferError> {
         let Descriptor { codec, manifest, .. } = *tell.manifest.descriptor;
         if self.peer.inputs.is_some()
+            && tell.target != super::losses::PUBLISHED_PATH
             && self.core.directory.services().owns_manifest(codec, manifest)
         {
             self.peer.outbox.offer_service_message(tell)

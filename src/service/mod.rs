@@ -45,6 +45,8 @@ const SERVICES: &[ServicePlan] = &[
     state::SERVICE,
     catalog::SERVICE,
     group::SERVICE,
+    group::publish::SESSIONS,
+    group::publish::COPIES,
     singleton::SERVICE,
     #[cfg(feature = "entities")]
     entity::SERVICE,

@@ -151,6 +151,7 @@ codes! {
     ActorOverloaded "actor.overloaded" "actor is overloaded, and refuses asks",
     EntityOverloaded "entity.overloaded" "entity receives more messages than it can handle",
     EntityLimitIgnored "entity.limit_ignored" "tasks run without their limit",
+    GroupEntityJoined "group.entity_joined" "entity kind has joined a group",
 }
 
 impl Code {

@@ -7,6 +7,7 @@ use std::mem;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use super::Context;
 use super::timers::TimerChange;
 use crate::event::Reason;
 use crate::node::mailbox::Envelope;
@@ -50,6 +51,8 @@ pub(crate) trait EntityHost: Send + Sync {
     fn is_transactional(&self) -> bool;
     /// Returns whether an error from the handler rolls the turn back.
     fn rolls_back(&self) -> bool;
+    /// Returns whether the entities are tasks.
+    fn is_task(&self) -> bool;
 }
 
 /// The effects of the current message.
@@ -120,7 +123,7 @@ impl StagedEffects {
         self.deletes_state = false;
         self.timers.clear();
         if let Some(turn) = self.turn() {
-            turn.discard_effects(&TurnError::CommitFailed("the turn was rolled back".into()));
+            turn.discard_effects(&TurnError::RolledBack("the turn was rolled back".into()));
         }
     }
 
@@ -148,6 +151,13 @@ impl StagedEffects {
     }
 }
 
+impl Context {
+    /// Returns the turn for whose commit a published message waits. A task publishes at once.
+    pub(crate) fn turn_for_publishing(&self) -> Option<&Arc<Turn>> {
+        self.staged.turn().filter(|_| !self.staged.host().is_some_and(EntityHost::is_task))
+    }
+}
+
 impl HeldTurn {
     pub(super) fn begin(reply: Option<&ReplyTo>, source: Option<Arc<TellSource>>) -> Self {
         let is_recorded = reply.is_some_and(ReplyTo::is_recording);
@@ -171,9 +181,10 @@ impl HeldTurn {
     /// After a failed commit an ask fails with the error, and a tell becomes a dead letter.
     pub(crate) fn release(mut self, commit: Result<(), impl Display>) {
         let commit = commit.map_err(|error| error.to_string());
-        let error =
-            commit.as_ref().err().map(|error| Arc::from(error.as_str())).or(self.rollback.take());
-        self.end(&error.map_or(Ok(()), |error| Err(TurnError::CommitFailed(error))));
+        let failed =
+            commit.as_ref().err().map(|error| TurnError::CommitFailed(error.as_str().into()));
+        let error = failed.or(self.rollback.take().map(TurnError::RolledBack));
+        self.end(&error.map_or(Ok(()), Err));
         if let Some((error, source)) = commit.err().zip(self.source.take()) {
             let detail = Some(error);
             source

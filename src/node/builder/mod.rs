@@ -336,7 +336,6 @@ impl NodeBuilder {
     }
 
     /// Registers a callback that runs during startup, before any peer can connect.
-    #[cfg(any(feature = "admin", feature = "entities", feature = "store"))]
     pub(crate) fn before_opening(
         mut self,
         hook: impl FnOnce(&Node) -> Result<(), StartError> + Send + 'static,

@@ -25,11 +25,17 @@ pub(crate) struct CreditTracker {
     unsettled: Vec<Amount>,
     /// The accounts with an unsettled amount.
     touched: Vec<AccountId>,
+    /// Whether the peer has spent credit on the tells, so that they may wait in a backlog.
+    has_credit: bool,
 }
 
 impl CreditTracker {
     pub(crate) fn new(peer: Arc<Peer>) -> Self {
-        Self { peer, unsettled: Vec::new(), touched: Vec::new() }
+        Self { peer, unsettled: Vec::new(), touched: Vec::new(), has_credit: true }
+    }
+
+    pub(crate) fn without_credit(peer: Arc<Peer>) -> Self {
+        Self { has_credit: false, ..Self::new(peer) }
     }
 
     /// Charges tells to an account.
@@ -56,8 +62,7 @@ impl CreditTracker {
         pending: Box<dyn PendingMessage>,
     ) -> Result<(), Rejected> {
         let bytes = pending.bytes();
-        let ticket = core
-            .may_hold_more(&self.peer)
+        let ticket = (self.has_credit && core.may_hold_more(&self.peer))
             .then(|| self.peer.recv_window().enter_backlog(id, bytes))
             .flatten();
         let (Some(backlog), Some(ticket)) = (registered.backlog(), ticket) else {

@@ -6,6 +6,7 @@
 
 mod by_name;
 mod completed_asks;
+pub(crate) mod copies;
 mod credit;
 mod descriptions;
 mod large;

@@ -196,4 +196,4 @@ pub(crate) fn is_built_in(local: &str) -> bool {
 /// The path prefix of services.
 pub(crate) const SYSTEM: &str = "/system/";
 /// The path prefix of entity kinds.
-const ENTITIES: &str = "/entity/";
+pub(crate) const ENTITIES: &str = "/entity/";

@@ -18,6 +18,8 @@ pub(crate) struct Turn(Mutex<TurnState>);
 pub(crate) enum TurnError {
     /// The handler returned, but the state could not be written.
     CommitFailed(Arc<str>),
+    /// The handler's effects were discarded on purpose.
+    RolledBack(Arc<str>),
     /// The handler panicked or was interrupted.
     Aborted(Reason),
 }
@@ -28,6 +30,13 @@ enum TurnState {
 }
 
 type Effect = Box<dyn FnOnce(Result<(), TurnError>) + Send>;
+
+impl TurnError {
+    /// Returns whether the store may have committed the turn after all.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        matches!(self, Self::CommitFailed(_) | Self::Aborted(Reason::ActorStopped))
+    }
+}
 
 impl Turn {
     pub(crate) fn begin() -> Arc<Self> {

@@ -11,6 +11,7 @@
 
 mod balance;
 mod changes;
+pub(super) mod publish;
 pub(super) mod rendezvous;
 pub(super) mod service;
 mod streams;
@@ -18,12 +19,15 @@ pub(super) mod topic;
 mod typed;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::RwLock;
 
 pub use self::changes::{GroupChange, GroupChanges};
+pub use self::publish::{
+    PresenceChanges, PublishError, Published, Subscribe, SubscribeError, Subscription,
+};
 use self::service::Groups;
 use self::topic::{GroupMember, Selector, Topic, View};
 pub use self::typed::TypedGroup;
@@ -45,7 +49,8 @@ pub type NotAllTold = BroadcastError;
 /// A handle to a named group of actors on any nodes of the cluster.
 ///
 /// A message can go to any one member (load balancing), to the member that owns a key, or to all
-/// members (broadcast). [`Node::group`] creates a handle, and clones refer to the same group.
+/// members (broadcast). A message can also be [published](Self::publish) to the members and to
+/// [subscribers](Self::subscribe). [`Node::group`] creates a handle, and clones refer to the same group.
 ///
 /// Each node routes by its own copy of the member list, which is eventually consistent. A tell is
 /// delivered at most once, and messages that go to different members are not ordered.
@@ -451,7 +456,9 @@ impl Group {
 
     /// Broadcasts a message to all members without waiting, and returns the number of members.
     ///
-    /// A member whose outbox is full is skipped, and does not delay the other members.
+    /// Each member costs a copy in the outbox. A member whose outbox is full is skipped, and does
+    /// not delay the other members; the next broadcast starts with that member. To reach many
+    /// members on a node, use [`publish`](Self::publish).
     ///
     /// # Errors
     ///
@@ -464,12 +471,27 @@ impl Group {
     fn broadcast(&self, message: &impl Message) -> Result<usize, BroadcastError> {
         let view = self.view();
         let sender = self.sender.as_deref();
-        let tell = |member: &Arc<GroupMember>| {
-            let result = self.actor(member).and_then(|actor| message.tell(actor, sender, false));
-            result.err().map(|error| (member.path.clone(), error))
-        };
-        let refused: Vec<_> = view.members.iter().filter_map(tell).collect();
-        let told = view.members.len() - refused.len();
+        let count = view.members.len();
+        let first = self.topic.broadcast_start.load(Ordering::Relaxed).min(count);
+        let members = view.members.iter().enumerate();
+        let mut refused = Vec::new();
+        let mut told = 0;
+        let mut next_start = None;
+        for (index, member) in members.clone().skip(first).chain(members.take(first)) {
+            match self.actor(member).and_then(|actor| message.tell(actor, sender, false)) {
+                Ok(()) => told += 1,
+                Err(error) => {
+                    if told > 0 && error == TellError::Full {
+                        next_start.get_or_insert(index);
+                    }
+                    refused.push((member.path.clone(), error));
+                }
+            }
+        }
+        if let Some(index) = next_start {
+            self.topic.broadcast_start.store(index, Ordering::Relaxed);
+        }
+        refused.sort_by(|(one, _), (other, _)| one.cmp(other));
         if refused.is_empty() { Ok(told) } else { Err(BroadcastError { told, refused }) }
     }
 

@@ -2,13 +2,14 @@
 //! member by round-robin, load or key.
 
 use std::fmt;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
 use super::rendezvous::{KeyMap, spread};
-use crate::address::Uid;
+use crate::address::{Address, Uid};
 use crate::deterministic::{HashMap, watch};
 use crate::hash::fnv1a;
 use crate::membership::profile::Profile;
@@ -39,6 +40,9 @@ pub(super) struct Topic {
     pub(super) is_used: AtomicBool,
     /// The tells that are buffered until a singleton's group has a member.
     pub(super) pending: PendingQueue<()>,
+    /// The index of the member with which a broadcast starts, so that a full outbox does not always
+    /// exclude the same members.
+    pub(super) broadcast_start: AtomicUsize,
 }
 
 /// A group member, with this node's reference to the actor and its load.
@@ -72,6 +76,10 @@ pub(super) struct View {
     pub(super) has_standby_nodes: bool,
     /// The mapping from keys to members, built at the first lookup by key.
     keys: OnceLock<KeyMap>,
+    /// The group's actors on this node, even while the node is leaving.
+    pub(super) local: Vec<ActorPath>,
+    /// For each node, the range of its members and the reference through which they are reached.
+    nodes: OnceLock<Vec<(Range<usize>, Option<RemoteRef>)>>,
 }
 
 /// How a buffered tell to an ordinary group chooses its member.
@@ -100,6 +108,7 @@ impl Topic {
             views: Mutex::default(),
             is_used: AtomicBool::new(true),
             pending: PendingQueue::default(),
+            broadcast_start: AtomicUsize::new(0),
         }
     }
 
@@ -203,7 +212,27 @@ impl View {
         members: Vec<Arc<GroupMember>>,
         has_standby_nodes: bool,
     ) -> Self {
-        Self { version, members, has_standby_nodes, keys: OnceLock::new() }
+        Self { version, members, has_standby_nodes, ..Self::default() }
+    }
+
+    /// Returns the members of each node, with the cached result of `resolve` for the node.
+    pub(super) fn by_node(
+        &self,
+        resolve: impl Fn(&Address) -> Option<RemoteRef>,
+    ) -> impl Iterator<Item = (&[Arc<GroupMember>], Option<&RemoteRef>)> {
+        let nodes = self.nodes.get_or_init(|| {
+            let mut end = 0;
+            let nodes =
+                self.members.chunk_by(|one, other| one.path.address() == other.path.address());
+            let nodes = nodes.map(|members| {
+                end += members.len();
+                let address = members.first().and_then(|member| member.path.address());
+                (end - members.len()..end, address.and_then(&resolve))
+            });
+            nodes.collect()
+        });
+        let members = |range: &Range<usize>| self.members.get(range.clone()).unwrap_or_default();
+        nodes.iter().map(move |(range, node)| (members(range), node.as_ref()))
     }
 
     /// Returns the index of the least loaded member among the few that start at the round-robin

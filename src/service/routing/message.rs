@@ -71,7 +71,7 @@ impl BufferedTell {
     }
 
     /// Sends the message, in a format that the receiver accepts.
-    pub(super) fn send(&self, to: &RemoteRef) -> Result<(), TellError> {
+    pub(in crate::service) fn send(&self, to: &RemoteRef) -> Result<(), TellError> {
         self.trace.in_scope(|| (self.tell)(to))
     }
 

@@ -40,6 +40,7 @@ use crate::address::UniqueAddress;
 use crate::codec::{CodecError, DecodeError, Encoding, RemoteMessage, encode_checked};
 use crate::event::OneLine;
 use crate::format::{self, Interned, Supplier, Usage};
+use crate::node::cluster::client_seeds::ClientSeeds;
 use crate::node::core::Core;
 use crate::node::hooks::ServicePlan;
 use crate::node::observers::Subscription;
@@ -117,7 +118,11 @@ pub struct Reached {
 ///
 /// The write is not undone, and continues to replicate to the other members.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
-#[error("write was acknowledged by only {} of {needed} required members", has.len())]
+#[error(
+    "write was acknowledged by only {} of {needed} required members{}",
+    has.len(),
+    if has.is_empty() { ", because this node is a client or has stopped" } else { "" }
+)]
 #[non_exhaustive]
 pub struct NotReached {
     /// The members that acknowledged the write, including this node.
@@ -405,9 +410,13 @@ impl Write {
     /// # Errors
     /// Returns [`NotReached`] if too few members acknowledge the write within `wait`. The error
     /// lists the members with and without the write. Replication continues in the background.
+    ///
+    /// A client with seeds gets the error at once, because its writes never reach the members.
     pub async fn reached(&self, members: Members, wait: Duration) -> Result<Reached, NotReached> {
         let states: Option<Arc<StateService>> = self.core.slots.get();
-        match states {
+        let needs_others = !matches!(members, Members::Number(0 | 1));
+        let is_unreplicated = needs_others && self.core.slots.get::<ClientSeeds>().is_some();
+        match states.filter(|_| !is_unreplicated) {
             Some(states) => states.wait_for_acks(&self.core, &self.entry, members, wait).await,
             None => Err(NotReached { has: Vec::new(), lacks: Vec::new(), needed: 1 }),
         }

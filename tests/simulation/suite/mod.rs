@@ -16,6 +16,7 @@ mod outages;
 mod payments;
 mod probes;
 mod properties;
+mod publish;
 mod statements;
 mod tickets;
 mod workload;

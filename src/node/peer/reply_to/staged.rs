@@ -96,7 +96,9 @@ impl ReplyTo {
     fn wait_for(self, turn: &Turn, answer: impl FnOnce(Self) + Send + 'static) {
         turn.stage(move |outcome| match outcome {
             Ok(()) => answer(self),
-            Err(TurnError::CommitFailed(error)) => self.fail_now(&error),
+            Err(TurnError::CommitFailed(error) | TurnError::RolledBack(error)) => {
+                self.fail_now(&error);
+            }
             // `ActorStopped` would wrongly assure the caller that the handler never started.
             Err(TurnError::Aborted(Reason::ActorStopped)) if !self.is_journal_delivery() => {
                 self.fail(Reason::NoReply);

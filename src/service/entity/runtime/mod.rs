@@ -351,4 +351,8 @@ impl EntityHost for EntityRuntime {
     fn rolls_back(&self) -> bool {
         self.turns.rolls_back
     }
+
+    fn is_task(&self) -> bool {
+        self.turns.is_task
+    }
 }

@@ -18,14 +18,18 @@ use tokio::time::timeout;
 
 use self::entry::{EntryId, GROUP_ENTRY, GroupEntry, PREFIX, is_about};
 use super::GroupError;
+use super::publish::Hub;
 use super::topic::{Incarnation, Selector, Topic, View};
 use crate::address::{Address, Uid};
 use crate::deterministic::{HashMap, HashSet};
+use crate::diagnostic::{Code, Diagnostic, Subject, SubjectKind};
+use crate::event::OneLine;
 use crate::membership::profile::Profile;
 use crate::node::cluster::Cluster;
 use crate::node::core::Core;
 use crate::node::hooks;
 use crate::node::mailbox::route::Acceptor;
+use crate::node::mailbox::services::ENTITIES;
 use crate::path::ActorPath;
 use crate::service::catalog::Replica;
 use crate::service::state::Write;
@@ -51,6 +55,7 @@ pub(crate) struct Groups {
     /// The changed entries with this node's address, regardless of which node wrote the change.
     dirty: Mutex<HashSet<EntryId>>,
     is_polling: AtomicBool,
+    pub(super) hub: Arc<Hub>,
 }
 
 /// The group memberships of this node.
@@ -111,6 +116,7 @@ impl Groups {
             is_polling: AtomicBool::new(false),
             states: Arc::clone(&states),
             catalog: core.slots.get(),
+            hub: Hub::new(core, cluster),
         });
         groups.connect_catalog(core);
         groups.refresh_members(core);
@@ -189,6 +195,8 @@ impl Groups {
         let mut members = Vec::new();
         let mut unavailable = Vec::new();
         let mut has_standby = false;
+        let own_address = self.core.upgrade().map(|core| core.address().clone());
+        let mut local = Vec::new();
         for entry in self.entries(&topic.name) {
             let Some((path, value)) = GroupEntry::read(&entry) else { continue };
             let address = path
@@ -202,6 +210,8 @@ impl Groups {
             }
             let incarnation =
                 Incarnation { uid: node.uid, registration: value.registration.unwrap_or(0) };
+            local
+                .extend(path.iter().filter(|path| path.address() == own_address.as_ref()).cloned());
             match path {
                 None => has_standby |= !node.has_left,
                 Some(_) if !node.knows_local_node => {}
@@ -214,7 +224,9 @@ impl Groups {
         if members.is_empty() && !has_standby {
             members = unavailable;
         }
-        View::new(number, topic.members(members), has_standby)
+        let mut view = View::new(number, topic.members(members), has_standby);
+        view.local = local;
+        view
     }
 
     /// Adds a local actor to an ordinary group.
@@ -222,7 +234,14 @@ impl Groups {
         if self.is_singleton_group(name) {
             return Err(GroupError::Singleton { name: name.to_owned() });
         }
-        self.join_unchecked(name, path)
+        let write = self.join_unchecked(name, path.clone())?;
+        if let Some(core) = self.core.upgrade().filter(|_| path.local().starts_with(ENTITIES)) {
+            let subject = Subject::new(SubjectKind::Actor, &path);
+            let message = "has joined a group, but messages to a whole entity kind reach no entity";
+            let problem = Diagnostic::new(Code::GroupEntityJoined, subject, message);
+            core.diagnostics().report(problem.with_detail(format!("group `{}`", OneLine(name))));
+        }
+        Ok(write)
     }
 
     /// Adds a local actor to a group, without rejecting the groups of singletons. A singleton uses
@@ -368,7 +387,7 @@ impl LocalEntries {
 /// The name prefix of the singletons that services use internally.
 pub(crate) const INTERNAL_SINGLETON_PREFIX: &str = "entity:";
 /// The maximum length of a group name, in bytes.
-const MAX_NAME_BYTES: usize = 512;
+pub(super) const MAX_NAME_BYTES: usize = 512;
 /// The maximum number of changed entries about this node that are recorded between two polls.
 const MAX_DIRTY: usize = 16_384;
 /// The number of round-robin counters from which counters without a handle are pruned.

@@ -1,0 +1,119 @@
+//! Presence: the labels of a group's subscriptions on all nodes.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use futures_core::Stream;
+use tokio_util::sync::ReusableBoxFuture;
+
+use super::channel::Holder;
+use super::error::SubscribeError;
+use super::held::Held;
+use super::labels::Labels;
+use super::pdu::{Interest, Subject};
+use crate::deterministic::watch;
+use crate::service::group::Group;
+
+/// A stream of the lists of labels that are [present](Group::present) in a group. The stream starts
+/// with the current list, and skips the lists between two polls.
+pub struct PresenceChanges {
+    group: Box<str>,
+    next: ReusableBoxFuture<'static, (Reader, Option<Vec<String>>)>,
+}
+
+struct Reader {
+    held: Held,
+    changes: watch::Receiver<()>,
+    last: Option<Vec<String>>,
+}
+
+impl Group {
+    /// Returns the sorted, distinct labels of this group's subscriptions on all nodes. See
+    /// [`Subscribe::present_as`](super::Subscribe::present_as).
+    ///
+    /// The list is eventually consistent. A label ends with its subscription, with the link of its
+    /// client, or at most 16 s after its node has fallen silent.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`SubscribeError`] in the same cases as [`subscribe`](Self::subscribe).
+    pub async fn present(&self) -> Result<Vec<String>, SubscribeError> {
+        Ok(Reader::open(self).await?.list())
+    }
+
+    /// Returns a stream that yields the result of [`present`](Self::present) now and after each
+    /// change.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`SubscribeError`] in the same cases as [`subscribe`](Self::subscribe).
+    pub async fn presence_changes(&self) -> Result<PresenceChanges, SubscribeError> {
+        let next = ReusableBoxFuture::new(Reader::open(self).await?.next());
+        Ok(PresenceChanges { group: self.name().into(), next })
+    }
+}
+
+impl PresenceChanges {
+    /// Waits for a list that differs from the last. Returns `None` when the node has stopped.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn next(&mut self) -> Option<Vec<String>> {
+        poll_fn(|cx| self.poll_list(cx)).await
+    }
+
+    fn poll_list(&mut self, cx: &mut Context<'_>) -> Poll<Option<Vec<String>>> {
+        let (reader, list) = ready!(self.next.poll(cx));
+        self.next.set(reader.next());
+        Poll::Ready(list)
+    }
+}
+
+impl Stream for PresenceChanges {
+    type Item = Vec<String>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.poll_list(cx)
+    }
+}
+
+debug_by!(PresenceChanges, |changes| changes.group);
+
+impl Reader {
+    async fn open(group: &Group) -> Result<Self, SubscribeError> {
+        let hub = group.hub().ok_or(SubscribeError::Stopped)?;
+        let interest = Interest { group: group.name().into(), subject: Subject::Presence };
+        let held = Held::new(&group.core, hub, [interest], Holder::Reader).await?;
+        if let Some(relay) = &hub.relay {
+            let is_mirrored = || view(&held, Labels::is_mirrored)?.then_some(());
+            hub.wait_for_relay(relay, is_mirrored).await?;
+        }
+        let changes = view(&held, |labels| labels.changes.subscribe());
+        Ok(Self { changes: changes.ok_or(SubscribeError::Stopped)?, held, last: None })
+    }
+
+    fn list(&self) -> Vec<String> {
+        view(&self.held, Labels::list).unwrap_or_default()
+    }
+
+    async fn next(mut self) -> (Self, Option<Vec<String>>) {
+        loop {
+            self.changes.mark_unchanged();
+            let list = Some(self.list());
+            if list != self.last {
+                self.last.clone_from(&list);
+                return (self, list);
+            }
+            let closing = &self.held.core.tasks.closing;
+            if !matches!(closing.run_until_cancelled(self.changes.changed()).await, Some(Ok(()))) {
+                return (self, None);
+            }
+        }
+    }
+}
+
+fn view<T>(held: &Held, read: impl FnOnce(&Labels) -> T) -> Option<T> {
+    held.hub.table.read().channels.get(held.group())?.labels.as_deref().map(read)
+}
