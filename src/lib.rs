@@ -62,7 +62,7 @@
 //! | Form a cluster through the Kubernetes API | `kubernetes` |
 //! | Register message types and codecs | [`remote_messages!`], [`codec`] |
 //! | Use existing actors | `adapter` for kameo, ractor, actix and tower; [`node::Mailbox`], [`node::RemoteMessageSink`] |
-//! | Balance load across actors, or broadcast | [`Node::group`], [`group`] |
+//! | Balance load across actors, or publish and subscribe | [`Node::group`], [`group`] |
 //! | Run one instance of an actor per cluster | [`Node::singleton`], [`singleton`] |
 //! | Shard actors by key and persist their state | `entity::PersistentEntity`, `Node::serve_entities` |
 //! | Commit events and messages together with a state | `Context::emit`, `Context::post` |

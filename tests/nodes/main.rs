@@ -36,6 +36,7 @@ mod link_failures;
 mod mistakes;
 mod order;
 mod protocols;
+mod publish;
 mod refusals;
 mod restarts;
 mod seeds;

@@ -50,7 +50,8 @@ pub type NotAllTold = BroadcastError;
 ///
 /// A message can go to any one member (load balancing), to the member that owns a key, or to all
 /// members (broadcast). A message can also be [published](Self::publish) to the members and to
-/// [subscribers](Self::subscribe). [`Node::group`] creates a handle, and clones refer to the same group.
+/// [subscribers](Self::subscribe). [`Node::group`] creates a handle, and clones refer to the same
+/// group.
 ///
 /// Each node routes by its own copy of the member list, which is eventually consistent. A tell is
 /// delivered at most once, and messages that go to different members are not ordered.
