@@ -165,7 +165,7 @@ async def test_stop_does_not_wait_for_a_hanging_task(stop_timeout: float | None,
 
     host_senders(node, call)
     async with testing.isolated(node):
-        node.entity("sender", "a").tell(Job())
+        await node.entity("sender", "a").ask(Job(), timeout=30)
         await began.wait()
         # The default deadline would wait for 14 s.
         await asyncio.wait_for(node.__aexit__(), 10)
