@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use tellwire::entity::{self, EncodedRequest, TaskId};
-use tellwire::node::{Context, EffectError, Encoded};
-use tellwire::time;
+use tellwire::node::{Context, Encoded};
+use tellwire::{BoxError, time};
 
 /// A wire name and a payload.
 #[derive(FromPyObject)]
@@ -42,6 +42,7 @@ enum Action {
     Request { kind: String, key: String, request: EncodedRequest },
     StartTask(TaskId, EncodedRequest, Option<entity::Limit>),
     CancelTask(TaskId),
+    Publish { group: String, message: Encoded },
     Forget,
 }
 
@@ -84,14 +85,19 @@ impl Effect {
     }
 
     #[staticmethod]
+    fn publish(group: String, message: Message) -> Self {
+        Self(Action::Publish { group, message: message.into() })
+    }
+
+    #[staticmethod]
     fn forget() -> Self {
         Self(Action::Forget)
     }
 }
 
 impl Effect {
-    pub(crate) fn stage(self, cx: &mut Context) -> Result<(), EffectError> {
-        match self.0 {
+    pub(crate) fn stage(self, cx: &mut Context) -> Result<(), BoxError> {
+        let staged = match self.0 {
             Action::SetReminder { name, schedule, message } => {
                 cx.set_reminder_encoded(&name, schedule, message)
             }
@@ -107,11 +113,15 @@ impl Effect {
                 cx.start_limited_task_encoded(&task, request, &limit)
             }
             Action::CancelTask(task) => cx.cancel_task(task),
+            Action::Publish { group, message } => {
+                return Ok(cx.publish_encoded(&group, &message.wire_name, &message.payload)?);
+            }
             Action::Forget => {
                 cx.forget();
                 Ok(())
             }
-        }
+        };
+        Ok(staged?)
     }
 }
 

@@ -5,7 +5,9 @@ use std::fmt::Debug;
 use pyo3::prelude::*;
 use tellwire::entity::{AskOnceError, EditError, PendingError, ReadError, VerifyError};
 use tellwire::event::Reason;
-use tellwire::group::{BroadcastError, GroupError, RouteAskError, RouteError};
+use tellwire::group::{
+    BroadcastError, GroupError, PublishError, RouteAskError, RouteError, SubscribeError,
+};
 use tellwire::node::{AskError, RegisterError, ResolveError, StartError, TellError};
 use tellwire::stream::StreamError;
 
@@ -171,6 +173,35 @@ impl From<StreamError> for Failure {
             error => ("StreamLost", "stream_lost", error.to_string()),
         };
         Self { reason: reason.to_owned(), may_have_run: true, ..Self::new(class, text) }
+    }
+}
+
+impl From<PublishError> for Failure {
+    fn from(error: PublishError) -> Self {
+        let reason = match error {
+            PublishError::Message(error) => return error.into(),
+            PublishError::Full => return Self::new("Full", format!("{error}; retry later")),
+            PublishError::Name { .. } => "invalid_name",
+            PublishError::NotAllowed => "not_allowed",
+            PublishError::Stopped => "stopped",
+            _ => "unsupported",
+        };
+        Self::new("PublishError", error).with_reason(reason)
+    }
+}
+
+impl From<SubscribeError> for Failure {
+    fn from(error: SubscribeError) -> Self {
+        let reason = match error {
+            SubscribeError::Name { .. } => "invalid_name",
+            SubscribeError::Label { .. } => "invalid_label",
+            SubscribeError::TooMany => "too_many",
+            SubscribeError::NotAllowed => "not_allowed",
+            SubscribeError::Unreached { .. } => "unreached",
+            SubscribeError::Stopped => "stopped",
+            _ => "unsupported",
+        };
+        Self::new("SubscribeError", error).with_reason(reason)
     }
 }
 

@@ -8,6 +8,7 @@ use tellwire::path::ActorPath;
 use tokio::sync::Mutex;
 
 use crate::failure::Failure;
+use crate::feed::{Feed, Source};
 use crate::port::{Port, Success, run};
 use crate::refs::Ref;
 use crate::runtime::{ProcessLocal, runtime};
@@ -35,6 +36,11 @@ receiver_methods! {
 
     fn repeat_lost_asks(&self) -> PyResult<Self> {
         Ok(Self::new(self.0.get()?.clone().repeat_lost_asks()))
+    }
+
+    fn sent_by(&self, sender: &str) -> PyResult<Self> {
+        let sender = sender.parse::<ActorPath>().map_err(Failure::from)?;
+        Ok(Self::new(self.0.get()?.clone().sent_by(&sender)))
     }
 
     fn join(&self, path: &str) -> PyResult<()> {
@@ -76,6 +82,42 @@ receiver_methods! {
         let group = self.0.get()?;
         let _guard = runtime()?.enter();
         Ok(group.tell_all_encoded(wire_name, payload).map_err(Failure::from)?)
+    }
+
+    fn publish(&self, wire_name: &str, payload: &[u8]) -> PyResult<()> {
+        let group = self.0.get()?;
+        let _guard = runtime()?.enter();
+        Ok(group.publish_encoded(wire_name, payload).map_err(Failure::from)?)
+    }
+
+    fn subscribe(
+        &self,
+        py: Python<'_>,
+        port: Option<&Port>,
+        codec: &str,
+        label: Option<String>,
+        capacity: Option<usize>,
+    ) -> PyResult<Py<PyAny>> {
+        let mut subscribe = self.0.get()?.subscribe_encoded(codec);
+        if let Some(label) = label {
+            subscribe = subscribe.present_as(label);
+        }
+        if let Some(bytes) = capacity {
+            subscribe = subscribe.capacity(bytes);
+        }
+        run(py, port, async move { Ok(Feed::opened(Source::Messages(subscribe.await?))) })
+    }
+
+    fn present(&self, py: Python<'_>, port: Option<&Port>) -> PyResult<Py<PyAny>> {
+        let group = self.0.get()?.clone();
+        run(py, port, async move { Ok(Success::value(group.present().await?)) })
+    }
+
+    fn presence_changes(&self, py: Python<'_>, port: Option<&Port>) -> PyResult<Py<PyAny>> {
+        let group = self.0.get()?.clone();
+        run(py, port, async move {
+            Ok(Feed::opened(Source::Presence(group.presence_changes().await?)))
+        })
     }
 
     fn changes(&self) -> PyResult<GroupChanges> {

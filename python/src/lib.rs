@@ -15,6 +15,7 @@ mod conversion;
 mod effect;
 mod entity;
 mod failure;
+mod feed;
 mod group;
 mod heartbeat;
 mod host;
@@ -48,6 +49,8 @@ mod _native {
     use crate::effect::{Effect, Schedule};
     #[pymodule_export]
     use crate::entity::Entity;
+    #[pymodule_export]
+    use crate::feed::Feed;
     #[pymodule_export]
     use crate::group::{Group, GroupChanges};
     #[pymodule_export]

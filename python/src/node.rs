@@ -48,6 +48,7 @@ pub(crate) struct Options {
     env: Option<String>,
     tls: Option<(PathBuf, PathBuf, PathBuf)>,
     admin: bool,
+    allow_subscribers: bool,
     page: Option<String>,
     /// The wire names that the node accepts, with their schema hashes.
     names: Vec<(String, Option<u64>)>,
@@ -149,6 +150,9 @@ fn builder(options: Options) -> Result<NodeBuilder, Failure> {
     builder = if options.client { builder.client() } else { builder };
     builder = if options.allow_plaintext { builder.allow_plaintext() } else { builder };
     builder = if options.admin { builder.admin(Peers::Trusted) } else { builder };
+    if options.allow_subscribers {
+        builder = builder.allow_subscribers(Peers::Trusted);
+    }
     match options.env {
         Some(prefix) => builder.from_env(&prefix).map_err(|error| start_error(&error)),
         None => Ok(builder),

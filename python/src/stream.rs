@@ -80,6 +80,6 @@ impl Reader {
 }
 
 /// The maximum number of items that Python receives at once.
-const MAX_ITEMS: usize = 256;
+pub(crate) const MAX_ITEMS: usize = 256;
 /// The size at which no further item is added to those that Python receives at once, in bytes.
-const MAX_BYTES: usize = 1 << 20;
+pub(crate) const MAX_BYTES: usize = 1 << 20;

@@ -26,10 +26,12 @@ from tellwire._errors import (
     NoContact,
     NoHost,
     OutcomeUnknown,
+    PublishError,
     ReadError,
     ResolveError,
     StartError,
     StreamLost,
+    SubscribeError,
     TellError,
     UnexpectedReply,
     Unreached,
@@ -44,6 +46,7 @@ from tellwire._queries import Page
 from tellwire._refs import Group, GroupChange, Ref, Terminated
 from tellwire._replies import Reply
 from tellwire._rows import Rows
+from tellwire._subscriptions import Gap, Subscription
 from tellwire._turn_context import EntityContext, GaveUp, Refuse, Reminder, TaskContext
 from tellwire._values import Err, Ok, Result
 from tellwire._verify import VerifyReport
@@ -65,6 +68,7 @@ __all__ = [
     "Error",
     "FingerprintMismatch",
     "Full",
+    "Gap",
     "GaveUp",
     "GiveUp",
     "Group",
@@ -81,6 +85,7 @@ __all__ = [
     "OutcomeUnknown",
     "Page",
     "PendingMessage",
+    "PublishError",
     "ReadError",
     "Ref",
     "Refuse",
@@ -93,6 +98,8 @@ __all__ = [
     "Rows",
     "StartError",
     "StreamLost",
+    "SubscribeError",
+    "Subscription",
     "TaskContext",
     "TaskType",
     "TellError",

@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING
 
 from tellwire import _native
 from tellwire._port import wait
+from tellwire._refs import Ref, encode_published
 from tellwire._replies import Reply
 
 if TYPE_CHECKING:
     from tellwire._actor import Actor
     from tellwire._node import Node
-    from tellwire._refs import Ref
 
 
 class MessageContext:
@@ -66,6 +66,14 @@ class Context(MessageContext):
     def path(self) -> str:
         """The actor's full path, including the node's address."""
         return self.node.address + self._actor.path
+
+    def publish(self, group: str, message: object) -> None:
+        """Publish a message to a group at once, with this actor as the sender.
+
+        The errors are those of `Group.publish`.
+        """
+        native = self.node._running.group(group).sent_by(self._actor.path)
+        native.publish(*encode_published(message))
 
     def start_timer(
         self, name: str, message: object, *, after: float | None = None, every: float | None = None

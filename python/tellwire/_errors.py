@@ -35,6 +35,20 @@ class Full(TellError):
     """The outgoing queue is full. Retry later, or use `send` to wait for capacity."""
 
 
+class PublishError(TellError):
+    """A message could not be published, and was not sent."""
+
+    reason: str = ""
+    """One of `invalid_name`, `not_allowed`, `unsupported` and `stopped`."""
+
+
+class SubscribeError(Error):
+    """A subscription could not begin, or the labels of a group could not be read."""
+
+    reason: str = ""
+    """A reason of `PublishError`, or one of `invalid_label`, `too_many` and `unreached`."""
+
+
 class AskError(Error):
     """An ask ended without a usable reply.
 
@@ -133,12 +147,14 @@ class NoContact(EmptyGroup, NoHost):
 
 def make(name: str, text: str, reason: str, may_have_run: bool, formats: list[str]) -> Error:
     """Create the exception for a Rust error. The extension calls this function by name."""
-    if name in ("StartError", "ReadError", "Error"):
+    if name in ("StartError", "ReadError", "PublishError", "SubscribeError", "Error"):
         for rust_hint, python_hint in _HINTS.items():
             text = text.replace(rust_hint, python_hint)
     error = _CLASSES[name](text)
     if isinstance(error, AskError) and reason:
         error.reason, error.may_have_run = reason, may_have_run
+    if isinstance(error, (PublishError, SubscribeError)):
+        error.reason = reason
     if isinstance(error, (TellError, AskError)) and formats:
         error.formats = tuple(formats)
     return error
@@ -168,6 +184,7 @@ _HINTS: Final[dict[str, str]] = {
     "call `persist_in` and `editable`": "pass `store` and `editable=True`",
     "declare it with `index`": "declare it in `indexes`",
     "call `allow_plaintext`": "pass `allow_plaintext=True`",
+    "with `allow_subscribers`": "with `allow_subscribers=True`",
     "call `advertise` with a reachable address": (
         "set `advertise` to an endpoint that peers can reach"
     ),
@@ -182,6 +199,8 @@ _CLASSES: Final[dict[str, type[Error]]] = {
         MessageError,
         TellError,
         Full,
+        PublishError,
+        SubscribeError,
         AskError,
         AskTimeout,
         ActorFailed,

@@ -81,6 +81,8 @@ class Node(HostingMethods, QueryMethods):
             reads `SEARCH_SEEDS`, `SEARCH_LISTEN` and so on.
         tls: The files for the TLS transport.
         admin: Whether to accept administrative requests from trusted peers.
+        allow_subscribers: Whether trusted clients may subscribe to all groups through this member,
+            read their labels, and publish to their subscribers. Give all members the same value.
         page: The address at which to serve the dashboard, such as `127.0.0.1:8558`.
         messages: The message classes that the node accepts. The default is all classes declared
             before startup.
@@ -115,6 +117,7 @@ class Node(HostingMethods, QueryMethods):
         env: str | None = None,
         tls: Tls | None = None,
         admin: bool = False,
+        allow_subscribers: bool = False,
         page: str | None = None,
         messages: Iterable[Any] | None = None,
         stall_timeout: float | None = 30.0,
@@ -147,6 +150,7 @@ class Node(HostingMethods, QueryMethods):
             "env": env,
             "tls": tls and tuple(tls),
             "admin": admin,
+            "allow_subscribers": allow_subscribers,
             "page": page,
             "network": None,
             "clock": None,

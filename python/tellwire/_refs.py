@@ -14,6 +14,7 @@ from tellwire._handles import M
 from tellwire._handles import R as Reply
 from tellwire._messages import Kind, kind_of
 from tellwire._port import wait, wait_blocking
+from tellwire._subscriptions import Decoder, Gap, Subscription
 from tellwire._times import time_limit
 from tellwire._values import read_declared, read_reply
 
@@ -437,8 +438,86 @@ class Group(_Target[object]):
         answer = self._call_blocking(self._native.ask, message, self._ask_limit(timeout))
         return read_reply(answer, reply)
 
+    def publish(self, message: object) -> None:
+        """Send a message to the group's subscribers on all nodes, and to the actors that joined.
+
+        Each node gets one copy, and the call never waits. Delivery is at most once, and a
+        subscriber learns of a loss through a `Gap`. In an entity, use `EntityContext.publish`,
+        which waits for the commit.
+
+        Raises:
+            PublishError: The group's name is invalid, the node has stopped, or the node is a client
+                that the members have refused.
+            Full: The node is a client, and too many of its messages are waiting to be sent.
+            TellError: The message is too large.
+        """
+        self._native.publish(*encode_published(message))
+
+    @overload
+    def subscribe(
+        self, message: TypeForm[R], *, present_as: str | None = None, capacity: int | None = None
+    ) -> Subscription[R | Gap]: ...
+    @overload
+    def subscribe(
+        self, message: Any, *, present_as: str | None = None, capacity: int | None = None
+    ) -> Subscription[Any]: ...
+    def subscribe(
+        self, message: Any, *, present_as: str | None = None, capacity: int | None = None
+    ) -> Subscription[Any]:
+        """Subscribe to the messages that are published to the group on any node.
+
+        Use as `async with group.subscribe(Push) as feed`, or await the result and `close` it later.
+        From then on, each message arrives, in order per publishing node, or is reported by a `Gap`.
+        To keep a view without holes, subscribe, then read the state, and read again at each gap.
+        A client needs members that were started with `allow_subscribers=True`.
+
+        Args:
+            message: A declared message class, or a union of such classes. Any other message
+                becomes a `Gap`.
+            present_as: A label of at most 256 bytes, which `present` lists while the subscription
+                lasts.
+            capacity: The size of the unread messages, in bytes, beyond which the oldest are
+                dropped. The default is 1 MiB.
+
+        Raises:
+            MessageError: `message` is not a declared message class.
+            ValueError: `capacity` is not a positive integer.
+            SubscribeError: The subscription could not begin, when it was awaited or entered.
+        """
+        if capacity is not None and not (isinstance(capacity, int) and capacity >= 1):
+            raise ValueError(f"invalid capacity {capacity!r}; expected an integer of at least 1")
+        decoder = Decoder(self.name, message)
+        return Subscription(
+            lambda port: self._native.subscribe(port, decoder.codec, present_as, capacity),
+            decoder.read,
+        )
+
+    async def present(self) -> list[str]:
+        """Return the sorted, distinct labels of the group's subscriptions on all nodes.
+
+        The list is eventually consistent.
+
+        Raises:
+            SubscribeError: The labels could not be read, for the same reasons as in `subscribe`.
+        """
+        labels: list[str] = await wait(self._native.present)
+        return labels
+
+    def presence_changes(self) -> Subscription[list[str]]:
+        """Subscribe to the result of `present`: the current list, and the list after each change.
+
+        A slow reader skips the intermediate lists.
+        """
+        return Subscription(self._native.presence_changes, list)
+
     def __repr__(self) -> str:
         return f"<Group {self.name}>"
+
+
+def encode_published(message: object) -> tuple[str, bytes]:
+    """Return the wire name and the payload with which a message is published."""
+    fmt = _checked_kind(message).formats[0]
+    return fmt.wire_name, fmt.encode(message)
 
 
 def _checked_kind(message: object) -> Kind:

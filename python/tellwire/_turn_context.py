@@ -28,6 +28,7 @@ from tellwire._limits import Limit
 from tellwire._messages import kind_of
 from tellwire._native import Effect
 from tellwire._port import wait
+from tellwire._refs import encode_published
 from tellwire._rows import Rows
 from tellwire._states import encode_checked
 from tellwire._times import EPOCH, duration, since_epoch
@@ -145,6 +146,13 @@ class TaskContext(TurnContext):
         """Wait until `is_cancelled` is true."""
         await wait(self._turn.abandoned)
 
+    def publish(self, group: str, message: object) -> None:
+        """Publish a message to a group at once, for example to report progress without a commit.
+
+        A retry publishes its messages again. The errors are those of `Group.publish`.
+        """
+        self.node.group(group).publish(message)
+
 
 class EntityContext(TurnContext):
     """The metadata of an entity's current message, and the effects of its turn.
@@ -248,6 +256,14 @@ class EntityContext(TurnContext):
         """
         effect = Effect.request(*_names(to), encode_checked(message), self._own(then))
         self._durable("requests").append(effect)
+
+    def publish(self, group: str, message: object) -> None:
+        """Publish a message to a group after the commit, and not at all after a rollback.
+
+        If the outcome of the commit is unknown, the subscribers get a `Gap`. A kind without a store
+        publishes when the handler has returned. An invalid group name fails the turn.
+        """
+        self._open_effects().append(Effect.publish(group, encode_published(message)))
 
     def start_task(
         self, kind: TaskType[M, Any] | str, message: M, *, then: object, limit: Limit | None = None

@@ -8,6 +8,7 @@
 //! ask PATH BODY [SEED]                Asks once, and prints the reply or the error.
 //! load PATH COUNT CONCURRENCY [SEED]  Asks repeatedly, and prints the rate and the failures.
 //! watch SEED                          Joins the cluster, and prints membership events.
+//! publish SEED                        Subscribes to `texts`, and publishes each text as bytes.
 //! journal PATH COUNT                  Delivers a journal to an actor, and reports completion.
 //! client SEED                         Calls Python actors and entities, and prints the results.
 //! orders ROLE URL SEED                Hosts `order` or `charge`, or calls both as a `client`.
@@ -30,6 +31,7 @@ use serde::{Deserialize, Serialize};
 use tellwire::Node;
 use tellwire::Store;
 use tellwire::codec::Bincode;
+use tellwire::group::Published;
 use tellwire::node::cluster::ClusterUpdate;
 use tellwire::node::{Context, ReplyError, ReplyTo};
 use tellwire_json::Json;
@@ -177,6 +179,7 @@ async fn main() -> Result<(), Error> {
             load(path, count.parse()?, concurrency.parse()?, seeds).await
         }
         ["watch", seed] => watch(seed).await,
+        ["publish", seed] => publish(seed).await,
         ["journal", path, count] => journal(path, count.parse()?).await,
         ["client", seed] => client(seed).await,
         ["orders", role, url, seed] => orders::run(role, url, seed).await,
@@ -344,6 +347,19 @@ async fn ask(path: &str, body: &str, seeds: &[&str]) -> Result<(), Error> {
     };
     println!("{reply:?}");
     node.shutdown(wait).await;
+    Ok(())
+}
+
+async fn publish(seed: &str) -> Result<(), Error> {
+    let node = start(&[seed]).await?;
+    node.cluster().when_up().await?;
+    let mut texts = node.group("texts").subscribe::<Text>().present_as("rust").await?;
+    while let Some(published) = texts.next().await {
+        if let Published::Message(text) = published {
+            node.group("echoes").publish(&text)?;
+            node.group("bytes").publish(&Raw { content: text.body.into_bytes() })?;
+        }
+    }
     Ok(())
 }
 
