@@ -201,6 +201,11 @@ class Postgres:
         if Path(self._folder, "postmaster.pid").exists():
             self._run("pg_ctl", "stop", "-m", "immediate")
 
+    def query(self, sql: str) -> str:
+        """Run a statement, and return its output."""
+        command = [self._binaries / "psql", "-XAt", "-c", sql, self.url]
+        return subprocess.run(command, check=True, capture_output=True, text=True).stdout.strip()
+
     def _run(self, name: str, *arguments: str) -> None:
         command = [self._binaries / name, "-D", self._folder, *arguments]
         subprocess.run(command, user=self._user, cwd=self._folder, check=True, capture_output=True)

@@ -1,4 +1,4 @@
-"""Runs the chat example with a real model, and kills its processes."""
+"""Runs the chat example with a real model, and kills its processes. A browser shows its page."""
 
 import json
 import os
@@ -8,13 +8,16 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
+from pathlib import Path
 
 import httpx
 import pytest
+from chromium import Chromium, Tab, open_chromium
 from conftest import HERE, TIMEOUT, Postgres, Program, Programs, reserve_ports
 
 EXAMPLE = str(HERE.parent / "examples" / "chat")
 STORY = "Tell a long story about a fox."
+TOKENS = 100
 
 
 def download_model() -> None:
@@ -93,6 +96,13 @@ def test_chat_example_survives_closed_tabs_and_killed_processes(
         assert list(answer(port, STORY, 5)) == expected[:5]
 
 
+def states(response: httpx.Response) -> Iterator[dict]:
+    """Yield the states in a conversation's events, without the lists of names."""
+    for line in response.iter_lines():
+        if line.startswith("data: {"):
+            yield json.loads(line.removeprefix("data: "))
+
+
 class Browser:
     """Makes the requests of the example's page."""
 
@@ -111,10 +121,9 @@ class Browser:
         deadline = time.monotonic() + 180
         while time.monotonic() < deadline:
             with self.http.stream("GET", f"/conversations/{key}") as response:
-                for line in filter(None, response.iter_lines()):
-                    exchange = json.loads(line.removeprefix("data: "))["latest"]
-                    if condition(exchange):
-                        return exchange
+                for state in states(response):
+                    if condition(state["latest"]):
+                        return state["latest"]
         raise AssertionError("the condition was not met")
 
     def until_end(self, key: str) -> tuple[str, str]:
@@ -179,7 +188,81 @@ def test_conversation_continues_after_100_000_exchanges(
     browser.http.delete("/conversations/long").raise_for_status()
     assert browser.http.get("/conversations/long/earlier", params={"before": 20}).json() == []
     with browser.http.stream("GET", "/conversations/long") as response:
-        lines = response.iter_lines()
-        assert next(lines) == 'data: {"number": 0, "latest": null}'
+        events = states(response)
+        assert next(events) == {"number": 0, "latest": None}
         web.process.send_signal(signal.SIGTERM)
         web.line("Finished server process")
+
+
+@pytest.fixture
+def chromium(tmp_path: Path) -> Iterator[Chromium]:
+    with open_chromium(tmp_path) as browser:
+        yield browser
+
+
+def test_page_shows_tokens_and_names_without_a_commit_per_token(
+    chromium: Chromium, postgres: Postgres, programs: Programs
+) -> None:
+    port = reserve_ports(1)
+    env = {"PYTHONPATH": EXAMPLE, "CHAT_DATABASE": postgres.url}
+    programs.tellwire("run", "host:node", **env).line("is up", 180)
+    model = programs.python("scripted_model.py", **env)
+    model.line("is up", 180)
+    web = programs.run(sys.executable, "-m", "uvicorn", "web:app", "--port", str(port), **env)
+    web.line("Uvicorn running")
+    shown = "document.querySelector('dd:last-child')?.textContent"
+    present = "document.getElementById('present').textContent"
+
+    def open_as(name: str) -> Tab:
+        tab = chromium.open(f"http://127.0.0.1:{port}/#room")
+        tab.wait_until(f"!!{present}", True)
+        tab.fill("name", name)
+        return tab
+
+    def ask(question: str) -> None:
+        ada.fill("question", question)
+        ada.evaluate("document.getElementById('send').click()")
+        model.line(f"prompt: {question}")
+
+    def generate(token: str) -> None:
+        print(token, file=model.process.stdin, flush=True)
+
+    def last_commit() -> str:
+        return postgres.query("SELECT xmin FROM tellwire.entities WHERE kind = 'conversation'")
+
+    def transactions() -> int:
+        return int(postgres.query("SELECT txid_current()"))
+
+    ada = open_as("Ada")
+    ask("<b>Why?</b>")
+    ada.wait_until(shown, "(answering)")
+    text, commit, before = "", last_commit(), transactions()
+    for number in range(TOKENS):
+        generate(token := f"<i>{number}</i>")
+        text += token
+        ada.wait_until(shown, f"{text}(answering)")
+    assert last_commit() == commit
+    # The nodes also renew their leases.
+    assert transactions() - before < TOKENS / 2
+
+    late = open_as("<u>Bob</u>")
+    for tab in (ada, late):
+        tab.wait_until(present, "<u>Bob</u>, Ada")
+    generate("end")
+    late.wait_until(shown, f"{text}end(answering)")
+    generate("")
+    for tab in (ada, late):
+        tab.wait_until(shown, f"{text}end")
+        assert tab.evaluate("document.querySelector('dt').textContent") == "<b>Why?</b>"
+        assert tab.evaluate("document.querySelectorAll('b, i, u').length") == 0
+    assert last_commit() != commit
+    late.close()
+    ada.wait_until(present, "Ada")
+
+    # A stopped answer keeps its text, also for a page that opens later.
+    ask("And then?")
+    generate("half")
+    ada.wait_until(shown, "half(answering)")
+    ada.evaluate("document.getElementById('stop').click()")
+    ada.wait_until(shown, "half(stopped)")
+    open_as("Cy").wait_until(shown, "half(stopped)")

@@ -1,9 +1,11 @@
 """A host of persistent conversations and budgets. `web.py` explains how to run it.
 
 A question is charged to its user's budget through a request, and is then answered by a task. Both
-are committed with the conversation, so no crash charges twice or loses a question.
+are committed with the conversation, so no crash charges twice or loses a question. The task
+publishes its progress to the web servers, so a token costs no commit.
 """
 
+import asyncio
 import logging
 import os
 
@@ -13,6 +15,7 @@ from messages import (
     CONVERSATION,
     EARLIER,
     Budget,
+    Changed,
     Charge,
     Conversation,
     Exchange,
@@ -21,12 +24,15 @@ from messages import (
     Question,
     Stop,
     Token,
+    room_of,
 )
 
 import tellwire
-from tellwire import EntityContext, Err, GaveUp, Ok, Refuse, Result
+from tellwire import EntityContext, Err, GaveUp, Ok, Refuse, Result, TaskContext
 
-node = tellwire.Node("Chat", database=os.environ["CHAT_DATABASE"], env="CHAT")
+node = tellwire.Node(
+    "Chat", database=os.environ["CHAT_DATABASE"], allow_subscribers=True, env="CHAT"
+)
 logging.basicConfig(level="INFO", format="%(process)d %(message)s")
 
 
@@ -61,6 +67,7 @@ class Conversations:
         job = Job(cx.key, state.number, prompt, question.user)
         cx.request(node.entity(BUDGET, question.user), Charge(), then=job)
         state.latest = Exchange(question.text)
+        cx.publish(room_of(cx.key), Changed())
         return Ok(state.number)
 
     @tellwire.on
@@ -72,13 +79,17 @@ class Conversations:
             exchange.status = "answering"
         else:
             exchange.status = "no budget"
+        cx.publish(room_of(cx.key), Changed())
 
     @tellwire.on
-    async def progress(self, state: Conversation, progress: Progress) -> None:
-        exchange = open_exchange(state, progress.number)
-        # A new attempt starts from the first token.
-        if exchange and len(progress.answer) > len(exchange.answer):
+    async def interrupted(self, state: Conversation, progress: Progress, cx: EntityContext) -> None:
+        """Keep the text of a cancelled attempt, which may arrive after the task's outcome."""
+        exchange = state.latest
+        if exchange is None or exchange.status == "done" or progress.number != state.number:
+            return
+        if len(progress.answer) > len(exchange.answer):
             exchange.answer = progress.answer
+            cx.publish(room_of(cx.key), Changed())
 
     @tellwire.on
     async def answered(self, state: Conversation, answered: Answered, cx: EntityContext) -> None:
@@ -89,6 +100,7 @@ class Conversations:
             exchange.status = "stopped" if outcome.is_cancelled else "failed"
         else:
             exchange.answer, exchange.status = outcome, "done"
+        cx.publish(room_of(cx.key), Changed())
 
     @tellwire.on
     async def stop(self, state: Conversation, _: Stop, cx: EntityContext) -> None:
@@ -98,6 +110,7 @@ class Conversations:
             cx.cancel_task(exchange.task)
         else:
             exchange.status = "stopped"
+            cx.publish(room_of(cx.key), Changed())
 
 
 def open_exchange(state: Conversation, number: int) -> Exchange | None:
@@ -125,9 +138,13 @@ def share_of_model(job: Job) -> tellwire.Limit:
 @node.task(
     "answer", concurrency=16, limit=share_of_model, timeout=900, stop_timeout=2, max_attempts=30
 )
-async def answer(job: Job) -> str:
-    conversation, text = node.entity(ANSWERING, job.conversation), ""
-    async for token in node.group("generators").ask_stream(job.prompt, Token, timeout=None):
-        text += token.text
-        await conversation.send(Progress(job.number, text))
+async def answer(job: Job, cx: TaskContext) -> str:
+    text = ""
+    try:
+        async for token in node.group("generators").ask_stream(job.prompt, Token, timeout=None):
+            text += token.text
+            cx.publish(room_of(job.conversation), Progress(job.number, text))
+    except asyncio.CancelledError:
+        await node.entity(ANSWERING, job.conversation).send(Progress(job.number, text))
+        raise
     return text

@@ -69,8 +69,20 @@ class Charge:
 
 @tellwire.message("chat.v1.Progress")
 class Progress:
+    """The whole answer so far, so that a subscriber needs none of the earlier messages."""
+
     number: int
     answer: str
+
+
+@tellwire.message("chat.v1.Changed")
+class Changed:
+    """The notification that a change to a conversation has been committed."""
+
+
+def room_of(conversation: str) -> str:
+    """Return the name of the group to which `Progress` and `Changed` are published."""
+    return f"conversation/{conversation}"
 
 
 # The handles with which any process reaches the entities of `host.py`.

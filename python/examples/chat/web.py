@@ -10,6 +10,10 @@ Open http://127.0.0.1:8000 for a conversation, whose answers survive a closed ta
 any process. The processes find each other through the database, so you can start more of each kind
 on any machine. The example has no authentication, and trusts the user's name.
 
+For each open page, the server subscribes to the conversation's group, reads the state, and reads
+again after each change or gap. The tokens come straight from the answering task. Open the same
+address in a second browser to follow the answer there, and to see who is present.
+
 `curl -N 'http://127.0.0.1:8000/chat?text=Why+is+the+sky+blue'` streams a single answer without a
 host. Closing that connection stops the generation.
 """
@@ -17,14 +21,16 @@ host. Closing that connection stops the generation.
 import asyncio
 import dataclasses
 import json
+import logging
 import os
 import time
-from collections.abc import AsyncIterator
-from contextlib import aclosing, asynccontextmanager, suppress
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
 from typing import Annotated
 
 from fastapi import Body, FastAPI, Header, HTTPException, Query, Request
+from fastapi import Path as PathParameter
 from fastapi.responses import FileResponse, JSONResponse, StreamingResponse
 from messages import (
     ANSWERING,
@@ -32,20 +38,27 @@ from messages import (
     CONVERSATION,
     EARLIER,
     Budget,
+    Changed,
     Conversation,
     Exchange,
+    Progress,
     Prompt,
     Question,
     Stop,
     Token,
+    room_of,
 )
 
 import tellwire
+from tellwire import Gap, Subscription
 
 node = tellwire.Node("Chat", client=True, database=os.environ["CHAT_DATABASE"], env="CHAT")
 ATTEMPTS = 3
 PAGE = 20
 STREAM_SECONDS = 10
+RECONNECT_SECONDS = 1
+"""The time for which a name stays present after its stream, so that the list does not flicker."""
+Key = Annotated[str, PathParameter(max_length=100)]
 
 
 @asynccontextmanager
@@ -70,7 +83,7 @@ async def page() -> FileResponse:
 
 @app.post("/conversations/{key}/questions")
 async def ask(
-    key: str,
+    key: Key,
     idempotency_key: Annotated[str, Header(min_length=1, max_length=100)],
     user: Annotated[str, Body(min_length=1, max_length=100)],
     text: Annotated[str, Body(min_length=1, max_length=2000)],
@@ -89,24 +102,72 @@ async def stop(key: str) -> None:
 
 
 @app.delete("/conversations/{key}")
-async def erase(key: str) -> None:
+async def erase(key: Key) -> None:
     await node.entity(CONVERSATION, key).erase()
+    node.group(room_of(key)).publish(Changed())
 
 
 @app.get("/conversations/{key}")
-async def follow(key: str) -> StreamingResponse:
-    return StreamingResponse(changes(key), media_type="text/event-stream")
+async def follow(
+    key: Key, name: Annotated[str | None, Query(min_length=1, max_length=50)] = None
+) -> StreamingResponse:
+    return StreamingResponse(changes(key, name), media_type="text/event-stream")
 
 
-async def changes(key: str) -> AsyncIterator[str]:
-    # Each event has the whole latest exchange, so a browser resumes simply by reconnecting. The
-    # stream ends regularly, because uvicorn waits for all responses before it stops.
+async def changes(key: str, name: str | None) -> AsyncIterator[str]:
+    room = node.group(room_of(key))
+    feed = room.subscribe(Changed | Progress, present_as=name)
+    try:
+        await feed
+        async with (
+            room.presence_changes() as presence,
+            aclosing(merge(states(key, feed), names(presence))) as merged,
+        ):
+            async for event in merged:
+                yield event
+    except tellwire.Error as error:
+        logging.warning("a browser must reconnect: %s", error)
+    finally:
+        asyncio.get_running_loop().call_later(RECONNECT_SECONDS, feed.close)
+
+
+async def states(key: str, feed: Subscription[Changed | Progress | Gap]) -> AsyncIterator[str]:
+    # Each event has the whole latest exchange, so a browser resumes simply by reconnecting.
+    async def read() -> Conversation:
+        return await node.entity(CONVERSATION, key).read(timeout=30) or Conversation()
+
+    # The subscription has begun before this read, so no change falls between the two.
+    state = await read()
+    yield f"data: {json.dumps(dataclasses.asdict(state))}\n\n"
+    async for item in feed:
+        if not isinstance(item, Progress):
+            state = await read()
+        elif state.latest and state.latest.is_open and item.number == state.number:
+            state.latest.answer = item.answer
+        yield f"data: {json.dumps(dataclasses.asdict(state))}\n\n"
+
+
+async def names(presence: Subscription[list[str]]) -> AsyncIterator[str]:
+    async for present in presence:
+        yield f"event: present\ndata: {json.dumps(present)}\n\n"
+
+
+async def merge(*streams: AsyncIterator[str]) -> AsyncGenerator[str, None]:
+    # The result ends regularly, because uvicorn waits for all responses before it stops.
     deadline = time.monotonic() + STREAM_SECONDS
-    async with aclosing(node.entity(CONVERSATION, key).observe()) as states:
-        with suppress(asyncio.TimeoutError):
-            while True:
-                state = await asyncio.wait_for(anext(states), deadline - time.monotonic())
-                yield f"data: {json.dumps(dataclasses.asdict(state or Conversation()))}\n\n"
+    waiting = {asyncio.ensure_future(anext(stream, None)): stream for stream in streams}
+    try:
+        while (left := deadline - time.monotonic()) > 0:
+            done, _ = await asyncio.wait(waiting, timeout=left, return_when=asyncio.FIRST_COMPLETED)
+            for task in done:
+                if (event := task.result()) is None:
+                    return
+                yield event
+                stream = waiting.pop(task)
+                waiting[asyncio.ensure_future(anext(stream, None))] = stream
+    finally:
+        for task in waiting:
+            task.cancel()
 
 
 @app.get("/conversations/{key}/earlier")

@@ -9,7 +9,9 @@ from smollm import SmolLm
 
 import tellwire
 
-node = tellwire.Node("Chat", database=os.environ["CHAT_DATABASE"], env="CHAT")
+node = tellwire.Node(
+    "Chat", database=os.environ["CHAT_DATABASE"], allow_subscribers=True, env="CHAT"
+)
 logging.basicConfig(level="INFO", format="%(process)d %(message)s")
 model = SmolLm()
 
