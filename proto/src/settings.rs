@@ -362,8 +362,8 @@ pub struct PublishSettings {
     /// Default: 256 MiB. Range: at least 16 KiB.
     pub max_subscription_bytes: usize,
     /// Bytes of the published messages that wait for a node's subscriptions and clients. Above
-    /// half, each keeps at most 64 KiB, and a subscription that is not read for a second is
-    /// emptied.
+    /// half, no queue grows beyond 64 KiB, and a subscription that is not read for a second is
+    /// emptied. At the limit, only a subscription without unread messages gets further messages.
     ///
     /// Default: 256 MiB. Range: at least 1 MiB.
     pub max_queued_bytes: usize,

@@ -1,6 +1,8 @@
 //! Publishing and subscribing, in virtual time.
 #![cfg(feature = "testkit")]
 
+mod limits;
+
 use std::future::IntoFuture;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -26,22 +28,24 @@ async fn each_subscriber_and_actor_gets_each_message_for_one_copy_on_the_link() 
     let [publisher, gateway] = site.members(&[]).await;
     let room = gateway.group("room");
     let feeds = (0..2_000).map(|_| room.subscribe::<String>().into_future());
-    let mut feeds = try_join_all(feeds).await.unwrap();
-    let told = count_in_actors(&gateway, 2_000);
-    publisher.group("room").when_members(2_000).await.unwrap();
-    sleep(10 * SECOND).await;
-
-    let before = publisher.stats().bytes_sent;
+    let feeds = try_join_all(feeds).await.unwrap();
     let text = "x".repeat(1_024);
-    publisher.group("room").publish(&text).unwrap();
-    for feed in &mut feeds {
+    let publish = async || {
+        sleep(10 * SECOND).await;
+        let before = publisher.stats().bytes_sent;
+        publisher.group("room").publish(&text).unwrap();
+        sleep(SECOND / 100).await;
+        let bytes = publisher.stats().bytes_sent - before;
+        assert!(bytes < 2_048, "{bytes}");
+    };
+    publish().await;
+    for mut feed in feeds {
         assert_eq!(feed.next().await, Some(Published::Message(text.clone())));
     }
-    sleep(SECOND / 100).await;
+    let told = count_in_actors(&gateway, 2_000);
+    publisher.group("room").when_members(2_000).await.unwrap();
+    publish().await;
     assert!(told.iter().all(|count| count.load(Ordering::Relaxed) == 1));
-    // The subscribers share a copy, and so do the actors.
-    let bytes = publisher.stats().bytes_sent - before;
-    assert!(bytes < 2 * 1_200, "{bytes}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -85,13 +89,11 @@ async fn stalled_subscriptions_give_up_the_memory_that_a_reader_needs() {
     for number in 0..100 {
         let group = node.group(&format!("room/{number}"));
         stalled.push(group.subscribe::<String>().await.unwrap());
-        group.publish(&"x".repeat(50_000)).unwrap();
+        for _ in 0..2 {
+            group.publish(&"x".repeat(50_000)).unwrap();
+        }
     }
-    let mut held = 0;
-    for feed in &mut stalled[50..] {
-        held += usize::from(drain(feed).await != [Published::Gap]);
-    }
-    assert_eq!(held, 0, "the budget holds about twenty messages");
+    assert_eq!(drain(&mut stalled[99]).await, [Published::Gap], "the budget is exhausted");
     sleep(3 * SECOND).await;
     assert_eq!(drain(&mut stalled[0]).await, [Published::Gap]);
     node.group("room/0").publish(&"hi".to_owned()).unwrap();
@@ -201,7 +203,11 @@ async fn client_without_a_member_learns_why() {
     let publish = |_| web.group("room").publish(&"x".repeat(100_000));
     let queued = (0..100).map(publish).take_while(Result::is_ok).count();
     assert_eq!(publish(0), Err(PublishError::Full));
-    assert_eq!(web.shutdown(LONG).await.unflushed, queued as u64);
+    assert_eq!(
+        web.shutdown(4 * SECOND).await.unflushed,
+        2 * queued as u64,
+        "subscribers and actors"
+    );
     assert_eq!(publish(0), Err(PublishError::Stopped));
 }
 

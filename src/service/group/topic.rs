@@ -2,7 +2,6 @@
 //! member by round-robin, load or key.
 
 use std::fmt;
-use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -78,8 +77,10 @@ pub(super) struct View {
     keys: OnceLock<KeyMap>,
     /// The group's actors on this node, even while the node is leaving.
     pub(super) local: Vec<ActorPath>,
-    /// For each node, the range of its members and the reference through which they are reached.
-    nodes: OnceLock<Vec<(Range<usize>, Option<RemoteRef>)>>,
+    /// The actors that `members` omits, because their nodes are leaving or unreachable.
+    pub(super) unavailable: Vec<Arc<GroupMember>>,
+    /// The actors of each node, and the reference through which they are reached together.
+    nodes: OnceLock<Vec<(Vec<Arc<GroupMember>>, Option<RemoteRef>)>>,
 }
 
 /// How a buffered tell to an ordinary group chooses its member.
@@ -215,24 +216,21 @@ impl View {
         Self { version, members, has_standby_nodes, ..Self::default() }
     }
 
-    /// Returns the members of each node, with the cached result of `resolve` for the node.
+    /// Returns all actors of each node, with the cached result of `resolve` for the node.
     pub(super) fn by_node(
         &self,
         resolve: impl Fn(&Address) -> Option<RemoteRef>,
     ) -> impl Iterator<Item = (&[Arc<GroupMember>], Option<&RemoteRef>)> {
         let nodes = self.nodes.get_or_init(|| {
-            let mut end = 0;
-            let nodes =
-                self.members.chunk_by(|one, other| one.path.address() == other.path.address());
+            let all = Vec::from_iter(self.members.iter().chain(&self.unavailable).cloned());
+            let nodes = all.chunk_by(|one, other| one.path.address() == other.path.address());
             let nodes = nodes.map(|members| {
-                end += members.len();
                 let address = members.first().and_then(|member| member.path.address());
-                (end - members.len()..end, address.and_then(&resolve))
+                (members.to_vec(), address.and_then(&resolve))
             });
             nodes.collect()
         });
-        let members = |range: &Range<usize>| self.members.get(range.clone()).unwrap_or_default();
-        nodes.iter().map(move |(range, node)| (members(range), node.as_ref()))
+        nodes.iter().map(|(members, node)| (&members[..], node.as_ref()))
     }
 
     /// Returns the index of the least loaded member among the few that start at the round-robin

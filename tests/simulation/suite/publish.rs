@@ -55,7 +55,7 @@ fn subscribers_learn_of_every_loss() {
 }
 
 fn start(node: &Node, store: &Store, world: &World) -> Result<(), BoxError> {
-    node.entities_of(|_| Counter).shards(16).persist_in(store).start()?;
+    node.entities_of(|_| Counter).shards(16).persist_in(store).readable().start()?;
     world.spawn(follow(node.clone(), world.clone()));
     world.spawn(publish(node.clone(), world.shared()));
     Ok(())

@@ -3,10 +3,15 @@
 //! The copy goes straight from the publisher, also from a client, so that each actor's `only_from`
 //! applies to the publisher.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+use tokio::time::timeout;
 
 use super::item::{Formats, form_of};
-use super::pdu::ForActors;
+use super::pdu::{ForActors, is_valid_name};
 use crate::codec::Bytes;
 use crate::event::Reason;
 use crate::node::core::Core;
@@ -15,8 +20,77 @@ use crate::node::losses::PUBLISHED_PATH;
 use crate::node::observers::Counters;
 use crate::node::{RemoteRef, TellError};
 use crate::path::ActorPath;
+use crate::service::first_contact::FirstContact;
 use crate::service::group::Group;
 use crate::service::group::topic::GroupMember;
+
+/// The messages of a node with seeds that does not know its cluster's actors yet.
+#[derive(Default)]
+pub(super) struct EarlyCopies {
+    is_over: AtomicBool,
+    /// `None` unless a task is waiting to send the messages.
+    held: Mutex<Option<Held>>,
+}
+
+#[derive(Default)]
+struct Held {
+    messages: VecDeque<(Group, Formats, Vec<u8>)>,
+    bytes: usize,
+}
+
+impl EarlyCopies {
+    /// Takes care of a message and returns `true`, if the first contact is still to come.
+    pub(super) fn hold(&self, group: &Group, formats: &Formats, item: &[u8]) -> bool {
+        if self.is_over.load(Ordering::Acquire) {
+            return false;
+        }
+        let mut guard = self.held.lock();
+        if guard.is_none() && !FirstContact::is_imminent(&group.core) {
+            self.is_over.store(true, Ordering::Release);
+            return false;
+        } else if guard.is_none() {
+            let (waiter, token) = (group.clone(), group.core.tasks.first_tells.token());
+            group.core.tasks.spawn_uncancelled(async move {
+                Self::send_after_contact(&waiter).await;
+                drop(token);
+            });
+        }
+        let held = guard.get_or_insert_default();
+        if held.bytes < MAX_EARLY_BYTES {
+            held.bytes += EARLY_MESSAGE_BYTES + item.len();
+            held.messages.push_back((group.clone(), formats.clone(), item.to_vec()));
+        } else {
+            drop(guard);
+            report(group, formats, 1, Reason::OutboxFull, NO_CONTACT);
+        }
+        true
+    }
+
+    async fn send_after_contact(Group { core, groups, .. }: &Group) {
+        let Some(groups) = groups else { return };
+        let synced = timeout(core.settings.association.give_up_after, groups.wait_for_sync(core));
+        let synced = core.tasks.closing.run_until_cancelled(synced).await;
+        let has_contact = matches!(synced, Some(Ok(()))) && !core.tasks.closing.is_cancelled();
+        while let Some((group, formats, item)) = groups.hub.early_copies.take() {
+            if !has_contact {
+                report(&group, &formats, 1, Reason::Unreachable, NO_CONTACT);
+                continue;
+            }
+            send(&group, &formats, &item, &|actor| tell_any_form(&group, actor, &formats, &item));
+        }
+    }
+
+    /// Takes the oldest message. Later messages are sent directly once none is left.
+    fn take(&self) -> Option<(Group, Formats, Vec<u8>)> {
+        let mut held = self.held.lock();
+        let message = held.as_mut()?.messages.pop_front();
+        if message.is_none() {
+            *held = None;
+            self.is_over.store(true, Ordering::Release);
+        }
+        message
+    }
+}
 
 /// Sends an item to the actors of a group. `tell` sends the same message as an ordinary tell.
 pub(super) fn send(
@@ -26,7 +100,7 @@ pub(super) fn send(
     tell: &dyn Fn(&RemoteRef) -> Result<(), TellError>,
 ) {
     let view = group.view();
-    if view.members.is_empty() {
+    if view.members.is_empty() && view.unavailable.is_empty() {
         return;
     }
     let copy = ForActors {
@@ -35,27 +109,20 @@ pub(super) fn send(
         formats: formats.list().to_vec(),
         item: Bytes(item.to_vec()),
     };
-    let report = |count: usize, sent: Result<(), TellError>| {
+    let check = |count: usize, sent: Result<(), TellError>| {
         if let Err(error) = sent {
-            Counters::add(&group.core.observers.counters.unsent, count as u64);
-            formats.report(
-                &group.core,
-                group.name(),
-                reason_for(&error),
-                count,
-                &error.to_string(),
-            );
+            report(group, formats, count, reason_for(&error), &error.to_string());
         }
     };
     for (members, node) in
         view.by_node(|address| RemoteRef::to_service(&group.core, PUBLISHED_PATH, address))
     {
         match node.filter(|node| node.peer().negotiation.lists::<ForActors>() == Some(true)) {
-            Some(node) => report(members.len(), node.tell(&copy)),
+            Some(node) => check(members.len(), node.tell(&copy)),
             None => {
                 let tell_member = |member: &Arc<GroupMember>| group.actor(member).and_then(tell);
                 for sent in members.iter().map(tell_member) {
-                    report(1, sent);
+                    check(1, sent);
                 }
             }
         }
@@ -67,7 +134,8 @@ pub(super) fn deliver(core: &Arc<Core>, copy: ForActors, from: &ActorPath) {
     let ForActors { group, sender, formats, item } = copy;
     let Some((formats, from)) = Formats::from_peer(formats).zip(from.address()) else { return };
     let local = (from == core.address()).then(|| Arc::clone(core.peers.local()));
-    let Some(peer) = local.or_else(|| core.peers.get(from)) else { return };
+    let peer = local.or_else(|| core.peers.get(from));
+    let Some(peer) = peer.filter(|_| is_valid_name(&group)) else { return };
     let forms = formats.list().iter().enumerate();
     let forms = forms.filter_map(|(index, format)| Some((&**format, form_of(&item.0, index)?)));
     let sender = sender.and_then(|sender| sender.parse::<ActorPath>().ok());
@@ -75,6 +143,30 @@ pub(super) fn deliver(core: &Arc<Core>, copy: ForActors, from: &ActorPath) {
     let view = Group::named(core, &group).view();
     let copies = Copies { peer, sender: sender.map(Arc::new), forms: &Vec::from_iter(forms) };
     copies::deliver(core, &copies, view.local.iter().map(ActorPath::local));
+}
+
+/// Tells the first form of an item that the actor's node is not known to refuse.
+fn tell_any_form(
+    group: &Group,
+    actor: &RemoteRef,
+    formats: &Formats,
+    item: &[u8],
+) -> Result<(), TellError> {
+    let actor = group.sender.iter().cloned().fold(actor.clone(), RemoteRef::sent_by_local);
+    let mut told = Ok(());
+    for (index, format) in formats.list().iter().enumerate() {
+        let Some(payload) = form_of(item, index) else { continue };
+        told = actor.tell_in_format(format, payload);
+        if told.is_ok() {
+            break;
+        }
+    }
+    told
+}
+
+fn report(group: &Group, formats: &Formats, count: usize, reason: Reason, why: &str) {
+    Counters::add(&group.core.observers.counters.unsent, count as u64);
+    formats.report(&group.core, group.name(), reason, count, why);
 }
 
 fn reason_for(error: &TellError) -> Reason {
@@ -86,3 +178,9 @@ fn reason_for(error: &TellError) -> Reason {
         _ => Reason::UnknownManifest,
     }
 }
+
+const NO_CONTACT: &str = "the group's actors are unknown, because no seed has answered";
+/// The most bytes of messages that wait for the first contact.
+const MAX_EARLY_BYTES: usize = 16 * 1024 * 1024;
+/// The memory that such a message takes in addition to its item.
+const EARLY_MESSAGE_BYTES: usize = 256;

@@ -41,9 +41,11 @@ impl Budget {
 }
 
 impl Charge {
-    pub(super) fn add(&mut self, bytes: usize) {
-        self.budget.used.fetch_add(bytes, Ordering::Relaxed);
-        self.bytes += bytes;
+    pub(super) fn set(&mut self, bytes: usize) {
+        if bytes != self.bytes {
+            self.budget.used.fetch_add(bytes.wrapping_sub(self.bytes), Ordering::Relaxed);
+            self.bytes = bytes;
+        }
     }
 }
 

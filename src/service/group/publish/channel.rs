@@ -8,7 +8,7 @@ use super::feed::Feed;
 use super::item::Messages;
 use super::labels::Labels;
 use super::pdu::Subject;
-use super::queue::{Queue, Run, Wakers};
+use super::queue::{Queue, QueuedRun, Wakers};
 
 #[derive(Default)]
 pub(super) struct Channel {
@@ -70,6 +70,12 @@ impl Channel {
         self.labels.take_if(|labels| labels.is_unused());
     }
 
+    pub(super) fn wake_readers(&mut self, wakers: &mut Wakers) {
+        if let Some(labels) = &mut self.labels {
+            labels.wake_readers(wakers);
+        }
+    }
+
     pub(super) fn is_unused(&self) -> bool {
         self.queues.is_empty()
             && self.clients.is_empty()
@@ -91,12 +97,9 @@ impl Channel {
             return;
         }
         let share = budget.share();
-        let run = (share > 0).then(|| Run::new(messages, self.queues.len(), budget));
+        let run = QueuedRun::new(messages, budget);
         for queue in self.queues() {
-            match &run {
-                Some(run) => queue.push(run, share, wakers),
-                None => queue.push_gap(wakers),
-            }
+            queue.push(&run, share, wakers);
         }
     }
 

@@ -24,8 +24,8 @@ pub enum PublishError {
     /// This node is a client, and all members run an earlier release.
     #[error("{UNSUPPORTED}")]
     Unsupported,
-    /// This node has stopped.
-    #[error("this node has stopped")]
+    /// This node has stopped, or has left its cluster for good.
+    #[error("this node has stopped, or has left its cluster")]
     Stopped,
 }
 
@@ -60,8 +60,8 @@ pub enum SubscribeError {
         /// The cause of the last failure.
         why: String,
     },
-    /// This node has stopped.
-    #[error("this node has stopped")]
+    /// This node has stopped, or has left its cluster for good.
+    #[error("this node has stopped, or has left its cluster")]
     Stopped,
 }
 

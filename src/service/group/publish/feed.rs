@@ -130,10 +130,9 @@ impl Feed {
                 self.wait_for_batch().await;
                 let Some(batch) = self.take() else { continue };
                 let number = self.sent.fetch_add(1, Ordering::Relaxed) + 1;
-                if send(&to, batch, |batch| PublishPdu::Batch { session, number, batch }).await {
-                    continue;
+                if !send(&to, &mut PublishPdu::Batch { session, number, batch }).await {
+                    return self.closed.cancel();
                 }
-                return self.closed.cancel();
             }
         };
         self.closed.run_until_cancelled(sending).await;
@@ -249,33 +248,32 @@ impl Draft {
     fn grow(&mut self, bytes: usize) {
         self.bytes += bytes;
         if let Some(charge) = &mut self.charge {
-            charge.add(bytes);
+            charge.set(self.bytes);
         }
     }
 }
 
 /// Sends a batch, and returns whether it was queued. If the batch is too large for the peer, its
 /// messages become dead letters, and gaps are sent in their place.
-pub(super) async fn send(to: &RemoteRef, batch: Batch, wrap: impl Fn(Batch) -> PublishPdu) -> bool {
-    let pdu = wrap(batch);
-    let error = match to.send(&pdu).await {
+pub(super) async fn send(to: &RemoteRef, pdu: &mut PublishPdu) -> bool {
+    let error = match to.send(pdu).await {
         Err(error @ TellError::TooLarge { .. }) => error,
         sent => return sent.is_ok(),
     };
     let (PublishPdu::Batch { batch, .. } | PublishPdu::Uplink(batch)) = pdu else { return false };
-    let Some(batch) = CheckedBatch::new(batch) else { return false };
-    batch.report(to.core(), Reason::TooLarge, &error.to_string());
-    let mut records = batch.records;
-    for Record { content, .. } in &mut records {
+    let Some(checked) = CheckedBatch::new(std::mem::take(batch)) else { return false };
+    checked.report(to.core(), Reason::TooLarge, &error.to_string());
+    batch.records = checked.records;
+    for Record { content, .. } in &mut batch.records {
         if matches!(content, Content::Messages { .. }) {
             *content = Content::Gap;
         }
     }
-    to.send(&wrap(Batch { formats: Vec::new(), records })).await.is_ok()
+    to.send(pdu).await.is_ok()
 }
 
 /// The usual size of a full batch. A larger batch would travel as a large message.
-const BATCH_BYTES: usize = 32 * 1024;
+pub(super) const BATCH_BYTES: usize = 32 * 1024;
 /// The bytes from which a feed takes no further messages.
 const FEED_BYTES: usize = 4 * 1024 * 1024;
 /// The memory of a record without its strings and items, which also covers its size on the wire.

@@ -13,7 +13,9 @@ use crate::node::core::Core;
 pub(super) struct Held {
     pub(super) core: Arc<Core>,
     pub(super) hub: Arc<Hub>,
-    pub(super) interests: Vec<Interest>,
+    interests: Vec<Interest>,
+    /// The generation of the table that has all the interests.
+    pub(super) generation: u64,
     holder: Holder,
 }
 
@@ -27,14 +29,15 @@ impl Held {
     ) -> Result<Self, SubscribeError> {
         hub.ensure_started(core);
         let (core, hub) = (Arc::clone(core), Arc::clone(hub));
-        let mut held = Self { core, hub, interests: Vec::new(), holder };
-        let mut generation = 0;
+        let mut held = Self { core, hub, interests: Vec::new(), generation: 0, holder };
         for interest in interests {
-            generation = held.add(interest)?.max(generation);
+            held.generation = held.add(interest)?.max(held.generation);
         }
-        // A node that stops later finds the interests in the table.
-        let confirmed = held.core.tasks.closing.run_until_cancelled(held.confirm(generation)).await;
-        confirmed.ok_or(SubscribeError::Stopped)??;
+        let ended = &held.hub.ended;
+        let confirmed = ended.run_until_cancelled(held.confirm()).await;
+        // A hub that ends after this check finds the subscription in the table, and ends it.
+        let has_ended = ended.is_cancelled() || held.hub.cluster.will_not_rejoin();
+        confirmed.filter(|_| !has_ended).ok_or(SubscribeError::Stopped)??;
         Ok(held)
     }
 
@@ -52,7 +55,7 @@ impl Held {
             }
             _ => {}
         }
-        let mut table = self.hub.table.write();
+        let mut table = self.hub.lock_table();
         let divisor = if table.is_client { CLIENT_DIVISOR } else { 1 };
         if !table.has_room(&interest, self.core.settings.publish.max_subscription_bytes / divisor) {
             return Err(SubscribeError::TooMany);
@@ -62,14 +65,18 @@ impl Held {
         Ok(generation)
     }
 
-    async fn confirm(&self, generation: u64) -> Result<(), SubscribeError> {
+    async fn confirm(&self) -> Result<(), SubscribeError> {
         let Some(relay) = &self.hub.relay else {
             self.hub.tell_members(&self.core, &self.interests).await;
             return Ok(());
         };
-        let is_confirmed = || relay.upstream.requests.lock().is_confirmed(generation).then_some(());
-        self.hub.wait_for_relay(relay, is_confirmed).await?;
-        let mut table = self.hub.table.write();
+        let is_confirmed =
+            || relay.upstream.requests.lock().is_confirmed(self.generation).then_some(());
+        self.hub.wait_for_relay(relay, self.generation, is_confirmed).await?;
+        let mut table = self.hub.lock_table();
+        if self.interests.iter().any(|interest| table.is_refused(interest)) {
+            return Err(SubscribeError::TooMany);
+        }
         for interest in &self.interests {
             table.promise(interest);
         }
@@ -79,7 +86,7 @@ impl Held {
 
 impl Drop for Held {
     fn drop(&mut self) {
-        let mut table = self.hub.table.write();
+        let mut table = self.hub.lock_table();
         for interest in &self.interests {
             table.remove(interest, &self.holder);
         }

@@ -4,18 +4,20 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 
+use super::actors::EarlyCopies;
 use super::budget::Budget;
 use super::channel::Audience;
 use super::error::PublishError;
 use super::item::{CheckedBatch, Formats, Messages};
 use super::members::KnownMembers;
 use super::pdu::{Batch, Content, Numbers, PublishPdu};
+use super::progress::Progress;
 use super::queue::Wakers;
 use super::relay::Relay;
 use super::sessions::Sessions;
-use super::table::Table;
+use super::table::{Table, TableGuard};
 use crate::address::Address;
 use crate::event::Reason;
 use crate::node::cluster::Cluster;
@@ -39,7 +41,12 @@ pub(in crate::service::group) struct Hub {
     /// The memory for the labels that a client mirrors.
     mirrors: Arc<Budget>,
     /// Notified when an upstream confirms a round, fails, or lists labels.
-    pub(super) progress: Notify,
+    pub(super) progress: Progress,
+    /// Cancelled when the node stops, or has left its cluster for good.
+    pub(super) ended: CancellationToken,
+    /// Mirrors `ended` for publishers, who must not lock.
+    pub(super) has_ended: AtomicBool,
+    pub(super) early_copies: EarlyCopies,
     origin: OnceLock<u64>,
     /// The number of times that this member has published messages or gaps.
     published: AtomicU64,
@@ -49,7 +56,7 @@ pub(in crate::service::group) struct Hub {
 
 impl Hub {
     pub(in crate::service::group) fn new(core: &Arc<Core>, cluster: &Cluster) -> Arc<Self> {
-        let relay = core.slots.get::<Replica>().map(|replica| Relay::new(core, replica));
+        let relay = core.slots.get::<Replica>().map(Relay::new);
         let mut table = Table::default();
         if let Some(relay) = &relay {
             table.is_client = true;
@@ -66,7 +73,10 @@ impl Hub {
             allowed_clients: RwLock::new(Peers::Nobody),
             budget: Budget::new(settings.max_queued_bytes),
             mirrors: Budget::new(settings.max_subscription_bytes),
-            progress: Notify::new(),
+            progress: Progress::default(),
+            ended: core.tasks.closing.child_token(),
+            has_ended: AtomicBool::new(false),
+            early_copies: EarlyCopies::default(),
             origin: OnceLock::new(),
             published: AtomicU64::new(0),
             ids: AtomicU64::new(0),
@@ -81,7 +91,7 @@ impl Hub {
         }
         core.tasks.spawn_uncancelled(Arc::clone(self).maintain(Arc::clone(core)));
         if self.relay.is_some() {
-            core.tasks.spawn(Arc::clone(self).use_relays(Arc::clone(core)));
+            core.tasks.spawn_uncancelled(Arc::clone(self).use_relays(Arc::clone(core)));
         }
     }
 
@@ -122,15 +132,8 @@ impl Hub {
         core.is_among(&self.allowed_clients.read(), client)
     }
 
-    /// Waits until `check` returns a value. The check runs again after all progress.
-    pub(super) async fn wait_for<T>(&self, mut check: impl FnMut() -> Option<T>) -> T {
-        loop {
-            let progress = self.progress.notified();
-            match check() {
-                Some(value) => return value,
-                None => progress.await,
-            }
-        }
+    pub(super) fn lock_table(&self) -> TableGuard<'_> {
+        TableGuard::new(&self.table)
     }
 
     /// Handles a message from another node.
@@ -183,11 +186,8 @@ impl Hub {
     fn receive_uplink(&self, core: &Core, client: &Address, batch: Batch) {
         let Some(batch) = CheckedBatch::new(batch) else { return };
         if self.relay.is_some() || !self.allows_client(core, client) {
-            return batch.report(
-                core,
-                Reason::NotAccepted,
-                "`allow_subscribers` excludes the client",
-            );
+            batch.report(core, Reason::NotAccepted, "`allow_subscribers` excludes the client");
+            return;
         }
         for record in &batch.records {
             match batch.messages(record) {
@@ -222,14 +222,9 @@ impl Hub {
     }
 
     fn mirror(&self, group: &str, content: &Content) {
-        let mut table = self.table.write();
-        let channel = table.channels.get_mut(group).filter(|_| self.relay.is_some());
-        if let Some(labels) = channel.and_then(|channel| channel.labels.as_mut()) {
-            labels.mirror(group, content, &self.mirrors);
-        }
-        drop(table);
+        let generation = self.lock_table().mirror(group, content, &self.mirrors);
         if matches!(content, Content::Listed) {
-            self.progress.notify_waiters();
+            self.progress.notify(generation..=generation);
         }
     }
 }

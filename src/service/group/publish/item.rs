@@ -138,12 +138,6 @@ impl PartialEq for Formats {
     }
 }
 
-impl Messages<'_> {
-    pub(super) fn report(&self, core: &Core, reason: Reason, why: &str) {
-        self.formats.report(core, self.group, reason, self.formats.items(self.items).count(), why);
-    }
-}
-
 impl CheckedBatch {
     /// Returns `None` if the batch is malformed.
     pub(super) fn new(Batch { formats, records }: Batch) -> Option<Self> {
@@ -167,11 +161,15 @@ impl CheckedBatch {
         Some(Messages { group: &record.group, formats, numbers: *numbers, items: &items.0 })
     }
 
-    /// Reports all messages as dead letters.
-    pub(super) fn report(&self, core: &Core, reason: Reason, why: &str) {
+    /// Reports all messages as dead letters, and returns their number.
+    pub(super) fn report(&self, core: &Core, reason: Reason, why: &str) -> usize {
+        let mut total = 0;
         for messages in self.records.iter().filter_map(|record| self.messages(record)) {
-            messages.report(core, reason, why);
+            let count = messages.formats.items(messages.items).count();
+            messages.formats.report(core, messages.group, reason, count, why);
+            total += count;
         }
+        total
     }
 }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::budget::{Budget, Charge};
 use super::feed::Feed;
 use super::pdu::{Content, INTEREST_BYTES, MAX_LABEL_BYTES};
+use super::queue::Wakers;
 use crate::deterministic::watch;
 
 #[derive(Default)]
@@ -17,7 +18,9 @@ pub(super) struct Labels {
     holders: BTreeMap<Box<str>, usize>,
     readers: usize,
     clients: BTreeMap<u64, Arc<Feed>>,
-    pub(super) changes: watch::Sender<()>,
+    pub(super) changes: Arc<watch::Sender<()>>,
+    /// Whether the readers have not been told of a change yet.
+    has_changed: bool,
     mirror: Mirror,
 }
 
@@ -27,6 +30,8 @@ struct Mirror {
     is_listing: bool,
     /// Whether a whole list has arrived.
     is_complete: bool,
+    /// Whether a label has found no room in the budget.
+    is_truncated: bool,
 }
 
 struct Mirrored {
@@ -36,8 +41,15 @@ struct Mirrored {
 }
 
 impl Labels {
-    pub(super) fn list(&self) -> Vec<String> {
-        self.holders.keys().map(ToString::to_string).collect()
+    /// Returns `None` if this client cannot hold all labels.
+    pub(super) fn list(&self) -> Option<Vec<String>> {
+        (!self.mirror.is_truncated).then(|| self.holders.keys().map(ToString::to_string).collect())
+    }
+
+    pub(super) fn wake_readers(&mut self, wakers: &mut Wakers) {
+        if std::mem::take(&mut self.has_changed) && self.readers > 0 {
+            wakers.of_labels.push(Arc::clone(&self.changes));
+        }
     }
 
     pub(super) fn is_mirrored(&self) -> bool {
@@ -94,20 +106,22 @@ impl Labels {
         );
     }
 
-    /// Applies a record from the relay. Labels beyond the budget are omitted.
+    /// Applies a record from the relay.
     pub(super) fn mirror(&mut self, group: &str, content: &Content, budget: &Arc<Budget>) {
         let mirror = &mut self.mirror;
         match content {
             _ if self.readers == 0 => {}
             Content::Listing => {
-                mirror.is_listing = true;
+                (mirror.is_listing, mirror.is_truncated) = (true, false);
                 for mirrored in mirror.labels.values_mut() {
                     mirrored.is_stale = true;
                 }
             }
             Content::Present(label) => match mirror.labels.get_mut(label) {
                 Some(mirrored) => mirrored.is_stale = false,
-                None if budget.share() == 0 || label.len() > MAX_LABEL_BYTES => {}
+                None if budget.share() == 0 || label.len() > MAX_LABEL_BYTES => {
+                    (mirror.is_truncated, self.has_changed) = (true, true);
+                }
                 None => {
                     let charge = budget.charge(INTEREST_BYTES + label.len());
                     let mirrored = Mirrored { is_stale: false, _charge: charge };
@@ -133,8 +147,8 @@ impl Labels {
         }
     }
 
-    fn announce(&self, group: &str, content: impl Fn() -> Content) {
-        self.changes.send_replace(());
+    fn announce(&mut self, group: &str, content: impl Fn() -> Content) {
+        self.has_changed = true;
         for feed in self.clients.values() {
             feed.push_presence(group, [content()]);
         }

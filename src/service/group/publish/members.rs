@@ -1,8 +1,10 @@
 //! A member's upstreams, which follow the membership, and the hub's periodic work.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use tokio::time::{sleep, timeout};
 
@@ -17,41 +19,87 @@ use crate::backoff::Backoff;
 use crate::deterministic::watch;
 use crate::membership::{MemberStatus, Phase};
 use crate::node::RemoteRef;
+use crate::node::clock::now;
 use crate::node::cluster::{Cluster, ClusterView};
 use crate::node::core::Core;
 
 /// The membership for which the upstreams were created.
 pub(super) struct KnownMembers {
     view: watch::Receiver<ClusterView>,
+    members: BTreeMap<Address, KnownMember>,
     /// Whether this node was joining a cluster, or had lost its membership.
     was_outside: bool,
+    /// The time that an isolated member takes to down itself.
+    time_to_be_downed: Duration,
+    /// The time by which all downed members have certainly stopped publishing.
+    last_gap_at: Option<Instant>,
+}
+
+#[derive(Clone, Copy)]
+struct KnownMember {
+    uid: Uid,
+    is_exiting: bool,
 }
 
 impl KnownMembers {
     pub(super) fn new(cluster: &Cluster) -> Self {
         let mut view = cluster.view();
         view.mark_changed();
-        Self { view, was_outside: false }
+        Self {
+            view,
+            members: BTreeMap::new(),
+            was_outside: false,
+            time_to_be_downed: Duration::ZERO,
+            last_gap_at: None,
+        }
+    }
+
+    /// Reads the membership. Returns whether the subscribers may have lost messages.
+    fn update(&mut self, core: &Core, cluster: &Cluster) -> bool {
+        self.view.mark_unchanged();
+        let (phase, state) = (cluster.phase(), cluster.state());
+        let members = state.members().iter().filter(|member| {
+            member.status() != MemberStatus::Down
+                && member.node().address() != core.address()
+                && !matches!(phase, Phase::Stopped(_))
+        });
+        let members = members.map(|member| {
+            let is_exiting = member.status() == MemberStatus::Exiting;
+            (member.node().address().clone(), KnownMember { uid: member.node().uid(), is_exiting })
+        });
+        let mut gone = std::mem::replace(&mut self.members, members.collect());
+        gone.retain(|address, old| self.members.get(address).is_none_or(|new| new.uid != old.uid));
+        self.time_to_be_downed = cluster.time_to_be_downed().unwrap_or(self.time_to_be_downed);
+        // A member that was downed while it was alive goes on publishing until it finds out.
+        if gone.values().any(|member| !member.is_exiting) {
+            self.last_gap_at = Some(now() + 2 * self.time_to_be_downed);
+        }
+        // Members may have come and gone while this node was outside the cluster.
+        let is_outside = !matches!(phase, Phase::Idle | Phase::Member | Phase::Exiting);
+        let has_joined = std::mem::replace(&mut self.was_outside, is_outside) && !is_outside;
+        has_joined || !gone.is_empty()
     }
 }
 
 impl Hub {
-    /// Follows the membership and frees memory until the node stops, and then ends all
-    /// subscriptions.
+    /// Follows the membership and frees memory until the node stops or leaves for good, and then
+    /// ends all subscriptions and sessions.
     pub(super) async fn maintain(self: Arc<Self>, core: Arc<Core>) {
         let mut view = self.cluster.view();
         let mut ticks = core.tasks.ticks(TICK_INTERVAL);
         loop {
             self.update_members(&core);
+            if self.cluster.will_not_rejoin() {
+                self.ended.cancel();
+            }
             tokio::select! { biased;
-                () = core.tasks.closing.cancelled() => break,
+                () = self.ended.cancelled() => break,
                 _ = ticks.tick() => self.sweep(&core),
                 Ok(()) = view.changed() => {}
             }
         }
-        if let Some(relay) = &self.relay {
-            relay.stop(&core);
-        }
+        self.has_ended.store(true, Ordering::Relaxed);
+        self.sweep_sessions(&core);
         let mut wakers = Wakers::default();
         let table = self.table.read();
         for queue in table.channels.values().flat_map(|channel| channel.queues()) {
@@ -73,9 +121,9 @@ impl Hub {
         };
         let all_settled = || self.table.read().upstreams.values().all(is_settled).then_some(());
         if generation > 0 {
-            drop(timeout(MEMBER_WAIT, self.wait_for(all_settled)).await);
+            drop(timeout(MEMBER_WAIT, self.progress.wait_for(generation, all_settled)).await);
         }
-        let mut table = self.table.write();
+        let mut table = self.lock_table();
         for interest in interests.iter().filter(|it| it.subject == Subject::Messages) {
             table.promise(interest);
         }
@@ -83,6 +131,10 @@ impl Hub {
 
     fn sweep(&self, core: &Core) {
         self.sweep_sessions(core);
+        let is_due = self.members.lock().last_gap_at.take_if(|at| *at <= now()).is_some();
+        if is_due {
+            self.lock_table().push_gaps();
+        }
         if self.budget.is_tight() {
             for queue in self.table.read().channels.values().flat_map(|channel| channel.queues()) {
                 queue.clear_if_stalled();
@@ -92,54 +144,35 @@ impl Hub {
 
     /// Gives each other member an upstream, if the membership has changed.
     fn update_members(self: &Arc<Self>, core: &Arc<Core>) {
-        let mut wakers = Wakers::default();
         let mut known = self.members.lock();
         if self.relay.is_some() || !known.view.has_changed().unwrap_or(false) {
             return;
         }
-        known.view.mark_unchanged();
-        let phase = self.cluster.phase();
-        let mut members = self.other_members(core);
-        let mut table = self.table.write();
-        // Members may have come and gone while this node was outside the cluster.
-        let is_outside = !matches!(phase, Phase::Idle | Phase::Member | Phase::Exiting);
-        let mut has_lost = std::mem::replace(&mut known.was_outside, is_outside) && !is_outside;
+        let has_lost = known.update(core, &self.cluster);
+        let mut table = self.lock_table();
         table.upstreams.retain(|address, upstream| {
-            let stays = members.get(address).copied() == upstream.uid;
-            if stays {
-                members.remove(address);
-            } else {
+            let stays = known.members.get(address).map(|member| member.uid) == upstream.uid;
+            if !stays {
                 upstream.removed.cancel();
-                has_lost = true;
             }
             stays
         });
-        if has_lost {
-            table.push_gaps(&mut wakers);
-            self.progress.notify_waiters();
-        }
-        for (address, uid) in members {
+        for (address, KnownMember { uid, .. }) in known.members.clone() {
+            let Entry::Vacant(entry) = table.upstreams.entry(address.clone()) else { continue };
             let upstream = Arc::new(Upstream { uid: Some(uid), ..Upstream::default() });
-            table.upstreams.insert(address.clone(), Arc::clone(&upstream));
+            entry.insert(Arc::clone(&upstream));
             let (hub, shared) = (Arc::clone(self), Arc::clone(core));
             core.tasks.spawn(async move {
-                upstream
-                    .removed
-                    .run_until_cancelled(hub.follow(&shared, &upstream, &address))
-                    .await;
+                let following = hub.follow(&shared, &upstream, &address);
+                upstream.removed.run_until_cancelled(following).await;
             });
         }
-    }
-
-    fn other_members(&self, core: &Core) -> BTreeMap<Address, Uid> {
-        if matches!(self.cluster.phase(), Phase::Stopped(_)) {
-            return BTreeMap::new();
+        drop(known);
+        if has_lost {
+            table.push_gaps();
+            drop(table);
+            self.progress.notify_all();
         }
-        let state = self.cluster.state();
-        let members = state.members().iter().filter(|member| member.status() != MemberStatus::Down);
-        let nodes =
-            members.map(|member| member.node()).filter(|node| node.address() != core.address());
-        nodes.map(|node| (node.address().clone(), node.uid())).collect()
     }
 
     /// Keeps a session with a member whenever this node has any interest.
@@ -166,7 +199,7 @@ impl Hub {
                 tracing::warn!(member = %address, %error, "member refuses this node's subscriptions");
             }
             upstream.requests.lock().fail(error);
-            self.progress.notify_waiters();
+            self.progress.notify_all();
             sleep(backoff.next_jittered(&mut rng)).await;
         }
     }

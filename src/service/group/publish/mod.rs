@@ -22,12 +22,14 @@ mod labels;
 mod members;
 mod pdu;
 mod presence;
+mod progress;
 mod queue;
 mod relay;
 mod rounds;
 mod sessions;
 mod subscription;
 mod table;
+mod uplink;
 mod upstream;
 mod verbs;
 

@@ -33,7 +33,10 @@ pub(super) struct Round {
 /// Any reply but `Accepted` ends the session.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum RoundReply {
-    Accepted,
+    /// `refused` has the indexes of the changes for which a relay has no room. None of them is late.
+    Accepted {
+        refused: Vec<usize>,
+    },
     /// The node does not know the session, or cannot serve the sender at present.
     Unavailable,
     NotAllowed,
@@ -186,6 +189,7 @@ mod tests {
             b"\0\x07\x01\0\x03\x02\x01g\0\x02\x01g\x02\x01a\0"
         );
         assert_eq!(encoded(&PublishPdu::Close { session: 7 }), [3, 7]);
+        assert_eq!(encoded(&RoundReply::Accepted { refused: vec![5] }), [0, 1, 5]);
         assert_eq!(encoded(&RoundReply::TooMany), [3]);
 
         let numbers = Numbers { origin: 9, first: 1, last: 2 };

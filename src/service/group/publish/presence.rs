@@ -39,7 +39,7 @@ impl Group {
     ///
     /// Returns [`SubscribeError`] in the same cases as [`subscribe`](Self::subscribe).
     pub async fn present(&self) -> Result<Vec<String>, SubscribeError> {
-        Ok(Reader::open(self).await?.list())
+        Reader::open(self).await?.list().ok_or(SubscribeError::TooMany)
     }
 
     /// Returns a stream that yields the result of [`present`](Self::present) now and after each
@@ -49,13 +49,16 @@ impl Group {
     ///
     /// Returns [`SubscribeError`] in the same cases as [`subscribe`](Self::subscribe).
     pub async fn presence_changes(&self) -> Result<PresenceChanges, SubscribeError> {
-        let next = ReusableBoxFuture::new(Reader::open(self).await?.next());
+        let reader = Reader::open(self).await?;
+        view(&reader.held, Labels::list).flatten().ok_or(SubscribeError::TooMany)?;
+        let next = ReusableBoxFuture::new(reader.next());
         Ok(PresenceChanges { group: self.name().into(), next })
     }
 }
 
 impl PresenceChanges {
-    /// Waits for a list that differs from the last. Returns `None` when the node has stopped.
+    /// Waits for a list that differs from the last. Returns `None` when the node has stopped or
+    /// left its cluster, or when a client's list exceeds `publish.max_subscription_bytes`.
     ///
     /// # Cancel safety
     ///
@@ -88,26 +91,26 @@ impl Reader {
         let held = Held::new(&group.core, hub, [interest], Holder::Reader).await?;
         if let Some(relay) = &hub.relay {
             let is_mirrored = || view(&held, Labels::is_mirrored)?.then_some(());
-            hub.wait_for_relay(relay, is_mirrored).await?;
+            hub.wait_for_relay(relay, held.generation, is_mirrored).await?;
         }
         let changes = view(&held, |labels| labels.changes.subscribe());
         Ok(Self { changes: changes.ok_or(SubscribeError::Stopped)?, held, last: None })
     }
 
-    fn list(&self) -> Vec<String> {
-        view(&self.held, Labels::list).unwrap_or_default()
+    fn list(&self) -> Option<Vec<String>> {
+        view(&self.held, Labels::list)?
     }
 
     async fn next(mut self) -> (Self, Option<Vec<String>>) {
         loop {
             self.changes.mark_unchanged();
-            let list = Some(self.list());
-            if list != self.last {
+            let list = self.list();
+            if list.is_none() || list != self.last {
                 self.last.clone_from(&list);
                 return (self, list);
             }
-            let closing = &self.held.core.tasks.closing;
-            if !matches!(closing.run_until_cancelled(self.changes.changed()).await, Some(Ok(()))) {
+            let ended = &self.held.hub.ended;
+            if !matches!(ended.run_until_cancelled(self.changes.changed()).await, Some(Ok(()))) {
                 return (self, None);
             }
         }

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 
 use super::budget::{Budget, Charge};
 use super::item::{Formats, Messages};
+use crate::deterministic::watch;
 
 pub(super) struct Queue {
     pub(super) id: u64,
@@ -15,10 +16,11 @@ pub(super) struct Queue {
     state: Mutex<State>,
 }
 
-#[derive(Default)]
 struct State {
-    /// No gap follows another gap.
-    entries: VecDeque<Entry>,
+    /// `None` is a gap. No gap follows another gap.
+    entries: VecDeque<Option<Arc<QueuedRun>>>,
+    /// The memory of `entries` beyond what an empty queue keeps.
+    charge: Charge,
     bytes: usize,
     waker: Option<Waker>,
     /// Whether the subscriber has left the entries untouched since the last check.
@@ -27,57 +29,81 @@ struct State {
 }
 
 pub(super) enum Entry {
-    Run(Arc<Run>),
+    Run(Run),
     Gap,
 }
 
 /// Consecutive messages of a type.
+#[derive(Clone)]
 pub(super) struct Run {
     pub(super) formats: Formats,
-    pub(super) items: Box<[u8]>,
+    pub(super) items: Arc<[u8]>,
+}
+
+/// A run that counts towards the budget. The run that a subscriber is reading does not count,
+/// because nothing could take it back.
+pub(super) struct QueuedRun {
+    run: Run,
     _charge: Charge,
 }
 
-/// The subscribers to wake when the value is dropped. A waker can run any code, so the value must
+/// The readers to wake when the value is dropped. A waker can run any code, so the value must
 /// outlive the lock of the table.
 #[derive(Default)]
-pub(super) struct Wakers(Vec<Waker>);
+pub(super) struct Wakers {
+    subscribers: Vec<Waker>,
+    pub(super) of_labels: Vec<Arc<watch::Sender<()>>>,
+}
 
-impl Run {
-    /// Copies the messages for this number of queues.
-    pub(super) fn new(messages: Messages<'_>, queues: usize, budget: &Arc<Budget>) -> Arc<Self> {
-        let Messages { formats, items, .. } = messages;
-        let bytes = RUN_BYTES + items.len() + formats.size() + queues * 2 * size_of::<Entry>();
-        let charge = budget.charge(bytes);
-        Arc::new(Self { formats: formats.clone(), items: items.into(), _charge: charge })
+impl QueuedRun {
+    pub(super) fn new(
+        Messages { formats, items, .. }: Messages<'_>,
+        budget: &Arc<Budget>,
+    ) -> Arc<Self> {
+        let charge = budget.charge(RUN_BYTES + items.len() + formats.size());
+        Arc::new(Self {
+            run: Run { formats: formats.clone(), items: items.into() },
+            _charge: charge,
+        })
     }
 
     fn size(&self) -> usize {
-        RUN_BYTES + self.items.len()
+        RUN_BYTES + self.run.items.len()
     }
 }
 
 impl Queue {
-    pub(super) fn new(id: u64, capacity: usize) -> Arc<Self> {
-        Arc::new(Self { id, capacity, state: Mutex::default() })
+    pub(super) fn new(id: u64, capacity: usize, budget: &Arc<Budget>) -> Arc<Self> {
+        let state = State {
+            entries: VecDeque::new(),
+            charge: budget.charge(0),
+            bytes: 0,
+            waker: None,
+            is_stalled: false,
+            is_closed: false,
+        };
+        Arc::new(Self { id, capacity, state: Mutex::new(state) })
     }
 
     /// Appends a run, and drops the oldest runs beyond the capacity or `share`. The newest run
-    /// stays even if it is larger.
-    pub(super) fn push(&self, run: &Arc<Run>, share: usize, wakers: &mut Wakers) {
+    /// stays even if it is larger. Without any share, only a subscriber that keeps up gets the run.
+    pub(super) fn push(&self, run: &Arc<QueuedRun>, share: usize, wakers: &mut Wakers) {
         let mut state = self.state.lock();
         state.trim(self.capacity.min(share).saturating_sub(run.size()));
-        state.bytes += run.size();
-        state.entries.push_back(Entry::Run(Arc::clone(run)));
-        wakers.0.extend(state.waker.take());
+        if share > 0 || state.entries.is_empty() {
+            state.bytes += run.size();
+            state.entries.push_back(Some(Arc::clone(run)));
+        }
+        state.update_charge();
+        wakers.subscribers.extend(state.waker.take());
     }
 
     pub(super) fn push_gap(&self, wakers: &mut Wakers) {
         let mut state = self.state.lock();
-        if !matches!(state.entries.back(), Some(Entry::Gap)) {
-            state.entries.push_back(Entry::Gap);
+        if !matches!(state.entries.back(), Some(None)) {
+            state.entries.push_back(None);
         }
-        wakers.0.extend(state.waker.take());
+        wakers.subscribers.extend(state.waker.take());
     }
 
     /// Replaces all messages by a gap, if the subscriber has taken none since the last call.
@@ -85,7 +111,7 @@ impl Queue {
         let mut state = self.state.lock();
         if state.is_stalled {
             state.trim(0);
-            state.entries.shrink_to_fit();
+            state.update_charge();
         }
         state.is_stalled = state.bytes > 0;
     }
@@ -94,17 +120,17 @@ impl Queue {
     pub(super) fn close(&self, wakers: &mut Wakers) {
         let mut state = self.state.lock();
         state.is_closed = true;
-        wakers.0.extend(state.waker.take());
+        wakers.subscribers.extend(state.waker.take());
     }
 
     pub(super) fn poll_pop(&self, cx: &Context<'_>) -> Poll<Option<Entry>> {
         let mut state = self.state.lock();
         state.is_stalled = false;
         let entry = state.pop();
+        state.update_charge();
         if entry.is_some() || state.is_closed {
             return Poll::Ready(entry);
         }
-        state.entries.shrink_to(RETAINED_ENTRIES);
         state.waker = Some(cx.waker().clone());
         Poll::Pending
     }
@@ -112,11 +138,9 @@ impl Queue {
 
 impl State {
     fn pop(&mut self) -> Option<Entry> {
-        let entry = self.entries.pop_front()?;
-        if let Entry::Run(run) = &entry {
-            self.bytes -= run.size();
-        }
-        Some(entry)
+        let Some(queued) = self.entries.pop_front()? else { return Some(Entry::Gap) };
+        self.bytes -= queued.size();
+        Some(Entry::Run(queued.run.clone()))
     }
 
     /// Replaces the oldest runs by a gap, so that at most `bytes` remain.
@@ -125,16 +149,27 @@ impl State {
             return;
         }
         while self.bytes > bytes && self.pop().is_some() {}
-        if !matches!(self.entries.front(), Some(Entry::Gap)) {
-            self.entries.push_front(Entry::Gap);
+        if !matches!(self.entries.front(), Some(None)) {
+            self.entries.push_front(None);
         }
+    }
+
+    fn update_charge(&mut self) {
+        if self.entries.capacity() > RETAINED_ENTRIES.max(4 * self.entries.len()) {
+            self.entries.shrink_to(2 * self.entries.len());
+        }
+        let entries = self.entries.capacity().saturating_sub(RETAINED_ENTRIES);
+        self.charge.set(entries * size_of::<usize>());
     }
 }
 
 impl Drop for Wakers {
     fn drop(&mut self) {
-        for waker in self.0.drain(..) {
+        for waker in self.subscribers.drain(..) {
             waker.wake();
+        }
+        for changes in &self.of_labels {
+            changes.send_replace(());
         }
     }
 }

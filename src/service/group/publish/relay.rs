@@ -3,16 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
-use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::error::{PublishError, SubscribeError};
-use super::feed::{self, Feed};
 use super::hub::Hub;
-use super::item::{CheckedBatch, Messages};
-use super::pdu::{PublishPdu, SERVICE_PATH};
+use super::item::Messages;
+use super::pdu::SERVICE_PATH;
 use super::rounds::{MAX_RETRY_DELAY, MIN_RETRY_DELAY, Rounds};
+use super::uplink::{Uplink, UplinkSender};
 use super::upstream::Upstream;
 use crate::address::Address;
 use crate::backoff::Backoff;
@@ -20,21 +18,17 @@ use crate::event::Reason;
 use crate::node::RemoteRef;
 use crate::node::clock::now;
 use crate::node::core::Core;
-use crate::node::observers::Counters;
 use crate::service::catalog::{NODES, Replica};
 use crate::service::first_contact::FirstContact;
 
 pub(super) struct Relay {
     replica: Arc<Replica>,
     pub(super) upstream: Arc<Upstream>,
-    /// The messages that this client has published.
-    uplink: Arc<Feed>,
-    /// Delays a shutdown while the uplink has messages. Locked before the uplink.
-    unsent: Mutex<Option<TaskTrackerToken>>,
+    uplink: Uplink,
 }
 
 impl Relay {
-    pub(super) fn new(core: &Core, replica: Arc<Replica>) -> Self {
+    pub(super) fn new(replica: Arc<Replica>) -> Self {
         let upstream = Arc::<Upstream>::default();
         let listener = Arc::clone(&upstream);
         replica.listen(move |changed| {
@@ -42,40 +36,13 @@ impl Relay {
                 listener.wake.notify_one();
             }
         });
-        let uplink = Feed::new(u64::MAX, core.settings.inbound.max_message, None);
-        Self { replica, upstream, uplink, unsent: Mutex::default() }
+        Self { replica, upstream, uplink: Uplink::new() }
     }
 
     pub(super) fn publish(&self, core: &Core, messages: Messages<'_>) -> Result<(), PublishError> {
-        let mut unsent = self.unsent.lock();
         let refusal =
             self.upstream.requests.lock().failure.as_ref().and_then(SubscribeError::refusal);
-        if let Some(refusal) = refusal {
-            return Err(refusal);
-        } else if self.uplink.closed.is_cancelled() {
-            return Err(PublishError::Stopped);
-        } else if !self.uplink.offer(messages) {
-            return Err(PublishError::Full);
-        }
-        unsent.get_or_insert_with(|| core.tasks.first_tells.token());
-        Ok(())
-    }
-
-    pub(super) fn stop(&self, core: &Core) {
-        self.uplink.closed.cancel();
-        self.discard(core, Reason::NodeStopped, "the client stopped before it reached a member");
-    }
-
-    /// Turns the unsent messages into dead letters.
-    fn discard(&self, core: &Core, reason: Reason, why: &str) {
-        let mut unsent = self.unsent.lock();
-        while let Some(batch) = self.uplink.take().and_then(CheckedBatch::new) {
-            let runs = batch.records.iter().filter_map(|record| batch.messages(record));
-            let count = runs.flat_map(|messages| messages.formats.items(messages.items)).count();
-            Counters::add(&core.observers.counters.unsent, count as u64);
-            batch.report(core, reason, why);
-        }
-        *unsent = None;
+        refusal.map_or_else(|| self.uplink.push(core, messages), Err)
     }
 
     /// Returns the members in a random order, which spreads the clients. Available members come
@@ -94,42 +61,36 @@ impl Relay {
         let mut available = nodes.iter().filter(|listed| listed.is_available).peekable();
         available.peek().is_some() && available.all(|listed| listed.node.address() != member)
     }
-
-    /// Sends the published messages to `member`. Returns only if that fails.
-    async fn send_uplink(&self, member: &RemoteRef) {
-        loop {
-            self.uplink.wait_for_batch().await;
-            let Some(batch) = self.uplink.take() else { continue };
-            if !feed::send(member, batch, PublishPdu::Uplink).await {
-                return;
-            }
-            self.unsent.lock().take_if(|_| self.uplink.is_empty());
-        }
-    }
 }
 
 impl Hub {
     /// Keeps a session with some member, until the client stops.
     pub(super) async fn use_relays(self: Arc<Self>, core: Arc<Core>) {
         let Some(relay) = &self.relay else { return };
+        let mut uplink = relay.uplink.sender();
+        self.ended.run_until_cancelled(self.retry_relays(&core, relay, &mut uplink)).await;
+        uplink.close(&core);
+    }
+
+    async fn retry_relays(&self, core: &Arc<Core>, relay: &Relay, uplink: &mut UplinkSender<'_>) {
         let mut rng = fastrand::Rng::with_seed(core.entropy.next_u64());
         let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
         let mut failing_since = now();
         loop {
             drop(timeout(MAX_RETRY_DELAY, relay.replica.wait_for_sync()).await);
             let candidates = relay.candidates(&mut rng);
-            match self.use_any(&core, relay, &candidates).await {
+            match self.use_any(core, relay, uplink, &candidates).await {
                 Ok(()) => {
                     backoff.reset();
                     failing_since = now();
                 }
                 Err(error) => {
                     relay.upstream.requests.lock().fail(error.clone());
-                    self.progress.notify_waiters();
+                    self.progress.notify_all();
                     if error.refusal().is_some() {
-                        relay.discard(&core, Reason::NotAccepted, &error.to_string());
+                        uplink.discard(core, Reason::NotAccepted, &error.to_string());
                     } else if now() - failing_since >= core.settings.association.give_up_after {
-                        relay.discard(&core, Reason::Unreachable, &error.to_string());
+                        uplink.discard(core, Reason::Unreachable, &error.to_string());
                     }
                 }
             }
@@ -142,6 +103,7 @@ impl Hub {
     pub(super) async fn wait_for_relay<T>(
         &self,
         relay: &Relay,
+        generation: u64,
         mut check: impl FnMut() -> Option<T>,
     ) -> Result<T, SubscribeError> {
         let requests = || relay.upstream.requests.lock();
@@ -151,7 +113,8 @@ impl Hub {
             let failure = requests.failure.clone().filter(|_| requests.failures > earlier_failures);
             failure.filter(|failure| !matches!(failure, SubscribeError::Unreached { .. }))
         };
-        let outcome = self.wait_for(|| check().map(Ok).or_else(|| refusal().map(Err)));
+        let outcome =
+            self.progress.wait_for(generation, || check().map(Ok).or_else(|| refusal().map(Err)));
         timeout(RELAY_WAIT, outcome).await.unwrap_or_else(|_| {
             let failure = requests().failure.clone();
             Err(failure.unwrap_or_else(|| SubscribeError::unreached("no response yet")))
@@ -164,6 +127,7 @@ impl Hub {
         &self,
         core: &Arc<Core>,
         relay: &Relay,
+        uplink: &mut UplinkSender<'_>,
         candidates: &[Address],
     ) -> Result<(), SubscribeError> {
         let mut failures = Vec::new();
@@ -178,7 +142,7 @@ impl Hub {
             };
             tracing::debug!(member = %address, "client subscribes and publishes through a member");
             let ended = tokio::select! { biased;
-                () = relay.send_uplink(&member) => Ok(()),
+                () = uplink.send_to(&member) => Ok(()),
                 ended = rounds.run(|_| relay.should_leave(address)) => ended,
             };
             match ended {

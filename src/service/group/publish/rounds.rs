@@ -61,6 +61,7 @@ impl<'a> Rounds<'a> {
             while !is_due && !self.needs_round() {
                 is_due = timeout_at(heartbeat, self.upstream.wake.notified()).await.is_err();
                 if is_done(is_due) {
+                    self.close();
                     return Ok(());
                 }
             }
@@ -90,18 +91,31 @@ impl<'a> Rounds<'a> {
         let is_first = std::mem::take(&mut self.is_first);
         let is_client = self.hub.relay.is_some();
         let round = Round { session: self.session, is_first, is_client, received, changes };
-        let reply = self.member.ask_if_up(&PublishPdu::Round(round), ROUND_TIMEOUT).await;
-        match reply.map_err(SubscribeError::unreached)? {
-            RoundReply::Accepted => {}
+        let pdu = PublishPdu::Round(round);
+        let reply = self.member.ask_if_up(&pdu, ROUND_TIMEOUT).await;
+        let refused = match reply.map_err(SubscribeError::unreached)? {
+            RoundReply::Accepted { refused } => refused,
             RoundReply::Unavailable => {
                 return Err(SubscribeError::unreached("the member is unavailable at present"));
             }
             RoundReply::NotAllowed => return Err(SubscribeError::NotAllowed),
             RoundReply::TooMany => return Err(SubscribeError::TooMany),
+        };
+        if let (PublishPdu::Round(Round { changes, .. }), [_, ..]) = (&pdu, &refused[..]) {
+            let mut table = self.hub.lock_table();
+            for (interest, _) in refused.iter().filter_map(|index| changes.get(*index)) {
+                table.refuse(interest);
+            }
         }
-        self.upstream.requests.lock().confirm();
-        self.hub.progress.notify_waiters();
+        let confirmed = self.upstream.requests.lock().confirm();
+        self.hub.progress.notify(confirmed);
         Ok(())
+    }
+
+    /// Tells the member to end the session. After a failure, the member keeps the session and its
+    /// labels until the next session replaces it, or until its timeout.
+    fn close(&self) {
+        drop(self.member.tell(&PublishPdu::Close { session: self.session }));
     }
 }
 
@@ -109,10 +123,6 @@ impl Drop for Rounds<'_> {
     fn drop(&mut self) {
         self.upstream.inflow.lock().session = None;
         self.upstream.requests.lock().close();
-        // Without the notice, the member ends the session after its timeout.
-        if self.member.peer().is_linked() {
-            drop(self.member.tell(&PublishPdu::Close { session: self.session }));
-        }
     }
 }
 

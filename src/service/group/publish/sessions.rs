@@ -46,10 +46,13 @@ impl Hub {
         let added = round.changes.iter().filter(|(_, change)| *change == Change::Add);
         let added = added.map(|(interest, _)| interest).filter(|_| round.is_client);
         let added = Vec::from_iter(added.cloned());
-        let reply = self.check_access(core, from, round.is_client);
-        let reply = reply.and_then(|()| self.apply_round(core, from, round));
-        if reply.is_err() || added.is_empty() {
-            return asker.reply_from_service(&reply.err().unwrap_or(RoundReply::Accepted));
+        let allowed = self.check_access(core, from, round.is_client);
+        let reply = match allowed.and_then(|()| self.apply_round(core, from, round)) {
+            Ok(refused) => RoundReply::Accepted { refused },
+            Err(refusal) => return asker.reply_from_service(&refusal),
+        };
+        if added.is_empty() {
+            return asker.reply_from_service(&reply);
         }
         // The client's subscribers rely on the other members as soon as they have the reply.
         let (hub, client) = (Arc::clone(self), from.clone());
@@ -58,14 +61,14 @@ impl Hub {
         core.tasks.spawn(async move {
             hub.tell_members(&shared, &added).await;
             hub.sessions.lock().waiting.remove(&client);
-            asker.reply_from_service(&RoundReply::Accepted);
+            asker.reply_from_service(&reply);
         });
     }
 
     pub(super) fn end_session(&self, node: &Address, id: u64) {
         let mut sessions = self.sessions.lock();
         if sessions.by_address.get(node).is_some_and(|session| session.id == id) {
-            sessions.remove(node, &mut self.table.write());
+            sessions.remove(node, &mut self.lock_table());
         }
     }
 
@@ -80,7 +83,7 @@ impl Hub {
         };
         let ended = sessions.by_address.iter().filter(has_ended).map(|(node, _)| node.clone());
         for node in Vec::from_iter(ended) {
-            sessions.remove(&node, &mut self.table.write());
+            sessions.remove(&node, &mut self.lock_table());
         }
     }
 
@@ -89,7 +92,8 @@ impl Hub {
             self.relay.is_none()
                 && matches!(self.cluster.phase(), Phase::Idle | Phase::Member | Phase::Exiting)
         };
-        if !if is_client { may_relay() } else { core.is_among(&Peers::Members, from) } {
+        let may_serve = if is_client { may_relay() } else { core.is_among(&Peers::Members, from) };
+        if !may_serve || self.ended.is_cancelled() {
             Err(RoundReply::Unavailable)
         } else if is_client && !self.allows_client(core, from) {
             Err(RoundReply::NotAllowed)
@@ -98,50 +102,41 @@ impl Hub {
         }
     }
 
+    /// Returns the indexes of the refused changes.
     fn apply_round(
         self: &Arc<Self>,
         core: &Arc<Core>,
         from: &Address,
         round: Round,
-    ) -> Result<(), RoundReply> {
+    ) -> Result<Vec<usize>, RoundReply> {
         self.ensure_started(core);
         let sessions = &mut *self.sessions.lock();
-        if sessions.waiting.contains(from) {
-            return Err(RoundReply::Unavailable);
-        }
-        let is_current = |session: &Session| {
+        let is_known = sessions.by_address.get(from).is_some_and(|session| {
             (session.id, session.is_client) == (round.session, round.is_client)
                 && !session.feed.closed.is_cancelled()
-        };
+        });
+        if sessions.waiting.contains(from) || !round.is_first && !is_known {
+            return Err(RoundReply::Unavailable);
+        }
         let (mut session, previous) = if round.is_first {
             (self.open_session(core, from, &round)?, sessions.take(from))
         } else {
-            sessions
-                .by_address
-                .get(from)
-                .filter(|it| is_current(it))
-                .ok_or(RoundReply::Unavailable)?;
             (sessions.take(from).ok_or(RoundReply::Unavailable)?, None)
         };
         session.heard_at = now();
         session.feed.probe(round.received);
         let limit = sessions.limit_for(&session, core.settings.publish.max_subscription_bytes);
-        let table = &mut *self.table.write();
-        let has_published = self.has_published();
-        let mut changes = round.changes.into_iter();
-        let fits = changes.all(|(interest, change)| {
-            session.apply(table, interest, change, has_published) && session.bytes <= limit
-        });
+        let table = &mut *self.lock_table();
+        let refused = session.apply_all(table, round.changes, limit, self.has_published());
         // The previous session ends last, so that the labels of both never appear to be absent.
         if let Some(previous) = previous {
             previous.end(table);
         }
-        if !fits {
-            session.end(table);
-            return Err(RoundReply::TooMany);
+        match refused {
+            Some(_) => sessions.put(from, session),
+            None => session.end(table),
         }
-        sessions.put(from, session);
-        Ok(())
+        refused.ok_or(RoundReply::TooMany)
     }
 
     fn open_session(
@@ -195,23 +190,46 @@ impl Sessions {
 }
 
 impl Session {
-    /// Applies a change. Returns `false` if the interest is invalid.
+    /// Applies changes within `limit` bytes, and returns the indexes of the refused changes. Returns
+    /// `None` if a change is invalid, or if a subscriber may already rely on a refused change.
+    fn apply_all(
+        &mut self,
+        table: &mut Table,
+        changes: Vec<(Interest, Change)>,
+        limit: usize,
+        has_published: bool,
+    ) -> Option<Vec<usize>> {
+        let mut refused = Vec::new();
+        for (index, (interest, change)) in changes.into_iter().enumerate() {
+            let fits = change == Change::Remove
+                || self.bytes + interest.cost() <= limit
+                || self.interests.contains(&interest);
+            if !interest.is_valid() || interest.subject == Subject::Presence && !self.is_client {
+                return None;
+            } else if fits {
+                self.apply(table, interest, change, has_published);
+            } else if self.is_client && change == Change::Add {
+                refused.push(index);
+            } else {
+                return None;
+            }
+        }
+        Some(refused)
+    }
+
     fn apply(
         &mut self,
         table: &mut Table,
         interest: Interest,
         change: Change,
         has_published: bool,
-    ) -> bool {
-        if !interest.is_valid() || interest.subject == Subject::Presence && !self.is_client {
-            return false;
-        }
+    ) {
         if change == Change::Remove {
             if self.interests.remove(&interest) {
                 self.bytes -= interest.cost();
                 table.remove(&interest, &self.holder());
             }
-            return true;
+            return;
         }
         if self.interests.insert(interest.clone()) {
             self.bytes += interest.cost();
@@ -229,7 +247,6 @@ impl Session {
         if let Some(labels) = labels.filter(|_| *subject == Subject::Presence) {
             labels.send_list(group, &self.feed);
         }
-        true
     }
 
     fn end(self, table: &mut Table) {

@@ -52,7 +52,7 @@ pub struct Subscription<M> {
     held: Held,
     queue: Arc<Queue>,
     /// The run that is being read, and the offset of its next item.
-    current: Option<(Arc<Run>, usize)>,
+    current: Option<(Run, usize)>,
     decoder: Decoder<M>,
 }
 
@@ -116,7 +116,7 @@ impl<M> Subscribe<M> {
     async fn begin(self) -> Result<Subscription<M>, SubscribeError> {
         let Self { core, hub, group, label, capacity, decoder } = self;
         let hub = hub.ok_or(SubscribeError::Stopped)?;
-        let queue = Queue::new(hub.next_id(), capacity);
+        let queue = Queue::new(hub.next_id(), capacity, &hub.budget);
         let messages = Interest::messages(&group);
         let label = label.map(|label| Interest { group, subject: Subject::Label(label) });
         let holder = Holder::Subscription(Arc::clone(&queue));
@@ -135,7 +135,8 @@ impl<M: 'static> IntoFuture for Subscribe<M> {
 }
 
 impl<M> Subscription<M> {
-    /// Waits for the next message or gap. Returns `None` when the node has stopped.
+    /// Waits for the next message or gap. Returns `None` when the node has stopped, or has
+    /// left its cluster for good.
     ///
     /// # Cancel safety
     ///

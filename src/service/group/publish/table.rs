@@ -1,10 +1,14 @@
 //! The table of a node's interests: who reads which group, and what the other members must know.
 
 use std::collections::BTreeMap;
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
+use parking_lot::{RwLock, RwLockWriteGuard};
+
+use super::budget::Budget;
 use super::channel::{Audience, Channel, Holder};
-use super::pdu::{Interest, Subject};
+use super::pdu::{Content, Interest, Subject};
 use super::queue::Wakers;
 use super::upstream::Upstream;
 use crate::address::Address;
@@ -22,6 +26,15 @@ pub(super) struct Table {
     generation: u64,
     /// The upstreams by the address of their member. A client uses its own address.
     pub(super) upstreams: BTreeMap<Address, Arc<Upstream>>,
+    /// The readers to wake once the table is unlocked.
+    wakers: Wakers,
+}
+
+/// A write lock that wakes the readers of what has changed, after it has been released.
+pub(super) struct TableGuard<'a> {
+    table: RwLockWriteGuard<'a, Table>,
+    /// Dropped after `table`.
+    wakers: Wakers,
 }
 
 struct Own {
@@ -30,13 +43,43 @@ struct Own {
     generation: u64,
     /// Whether a subscriber relies on learning of each loss.
     is_promised: bool,
+    /// Whether this client's relay has no room for the interest.
+    is_refused: bool,
+}
+
+impl<'a> TableGuard<'a> {
+    pub(super) fn new(table: &'a RwLock<Table>) -> Self {
+        Self { table: table.write(), wakers: Wakers::default() }
+    }
+}
+
+impl Deref for TableGuard<'_> {
+    type Target = Table;
+
+    fn deref(&self) -> &Table {
+        &self.table
+    }
+}
+
+impl DerefMut for TableGuard<'_> {
+    fn deref_mut(&mut self) -> &mut Table {
+        &mut self.table
+    }
+}
+
+impl Drop for TableGuard<'_> {
+    fn drop(&mut self) {
+        std::mem::swap(&mut self.wakers, &mut self.table.wakers);
+    }
 }
 
 impl Table {
     /// Adds an interest, and returns the generation that the upstreams must confirm.
     pub(super) fn add(&mut self, interest: &Interest, holder: &Holder) -> u64 {
         let Interest { group, subject } = interest;
-        self.channels.entry(group.clone()).or_default().add(group, subject, holder);
+        let channel = self.channels.entry(group.clone()).or_default();
+        channel.add(group, subject, holder);
+        channel.wake_readers(&mut self.wakers);
         if !self.is_own(interest, holder) {
             return 0;
         }
@@ -45,7 +88,10 @@ impl Table {
             return own.generation;
         }
         let generation = self.announce(interest);
-        self.own.insert(interest.clone(), Own { holders: 1, generation, is_promised: false });
+        self.own.insert(
+            interest.clone(),
+            Own { holders: 1, generation, is_promised: false, is_refused: false },
+        );
         self.own_bytes += interest.cost();
         generation
     }
@@ -55,6 +101,7 @@ impl Table {
         let Interest { group, subject } = interest;
         let Some(channel) = self.channels.get_mut(group) else { return };
         channel.remove(group, subject, holder);
+        channel.wake_readers(&mut self.wakers);
         if channel.is_unused() {
             self.channels.remove(group);
         }
@@ -70,7 +117,29 @@ impl Table {
 
     /// Returns whether the interests of this node would take at most `limit` bytes with `interest`.
     pub(super) fn has_room(&self, interest: &Interest, limit: usize) -> bool {
-        self.has(interest) || self.own_bytes + interest.cost() <= limit
+        !self.is_own(interest, &Holder::Reader)
+            || self.has(interest)
+            || self.own_bytes + interest.cost() <= limit
+    }
+
+    pub(super) fn refuse(&mut self, interest: &Interest) {
+        if let Some(own) = self.own.get_mut(interest) {
+            own.is_refused = true;
+        }
+    }
+
+    pub(super) fn is_refused(&self, interest: &Interest) -> bool {
+        self.own.get(interest).is_some_and(|own| own.is_refused)
+    }
+
+    /// Applies a relay's news of a group's labels. Returns the generation of their readers.
+    pub(super) fn mirror(&mut self, group: &str, content: &Content, budget: &Arc<Budget>) -> u64 {
+        let channel = self.channels.get_mut(group).filter(|_| self.is_client);
+        if let Some(labels) = channel.and_then(|channel| channel.labels.as_mut()) {
+            labels.mirror(group, content, budget);
+            labels.wake_readers(&mut self.wakers);
+        }
+        self.generation_of(&Interest { group: group.into(), subject: Subject::Presence })
     }
 
     pub(super) fn has(&self, interest: &Interest) -> bool {
@@ -109,9 +178,9 @@ impl Table {
     }
 
     /// Sends a gap to all subscriptions and clients of this node.
-    pub(super) fn push_gaps(&self, wakers: &mut Wakers) {
+    pub(super) fn push_gaps(&mut self) {
         for (group, channel) in &self.channels {
-            channel.push_gap(group, Audience::Local, wakers);
+            channel.push_gap(group, Audience::Local, &mut self.wakers);
         }
     }
 

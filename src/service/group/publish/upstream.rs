@@ -4,6 +4,7 @@
 //! between relays.
 
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -151,13 +152,16 @@ impl Requests {
         changes
     }
 
-    /// Records that the member has accepted the round.
-    pub(super) fn confirm(&mut self) {
-        (self.in_flight, self.failure) = (None, None);
+    /// Records that the member has accepted the round. Returns the generations that this may have
+    /// confirmed.
+    pub(super) fn confirm(&mut self) -> RangeInclusive<u64> {
+        let first = self.in_flight.take().unwrap_or(u64::MAX);
+        self.failure = None;
         if self.queue.is_empty() {
             self.queue.shrink_to(RETAINED_CHANGES);
             self.is_late.shrink_to(RETAINED_CHANGES);
         }
+        first..=self.oldest().unwrap_or(u64::MAX).max(first)
     }
 
     pub(super) fn fail(&mut self, failure: SubscribeError) {

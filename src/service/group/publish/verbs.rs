@@ -1,6 +1,7 @@
 //! The methods that publish: at once through a group, or with the turn of a handler.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::error::PublishError;
 use super::hub::Hub;
@@ -56,8 +57,11 @@ impl Group {
         item: &[u8],
         tell: &dyn Fn(&RemoteRef) -> Result<(), TellError>,
     ) -> Result<(), PublishError> {
-        self.check(item)?.publish(&self.core, self.name(), formats, item)?;
-        actors::send(self, formats, item, tell);
+        let hub = self.check(item)?;
+        hub.publish(&self.core, self.name(), formats, item)?;
+        if !hub.early_copies.hold(self, formats, item) {
+            actors::send(self, formats, item, tell);
+        }
         Ok(())
     }
 
@@ -69,7 +73,10 @@ impl Group {
         } else if item.len() > limit {
             Err(TellError::TooLarge { size: item.len(), limit }.into())
         } else {
-            self.hub().filter(|_| !self.core.tasks.is_interrupted()).ok_or(PublishError::Stopped)
+            let has_ended = |hub: &Hub| {
+                hub.has_ended.load(Ordering::Relaxed) || self.core.tasks.is_interrupted()
+            };
+            self.hub().filter(|hub| !has_ended(hub)).ok_or(PublishError::Stopped)
         }
     }
 }

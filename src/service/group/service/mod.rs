@@ -222,10 +222,11 @@ impl Groups {
         // A possibly unreachable member is better than an empty group, unless a standby node will
         // soon replace the member.
         if members.is_empty() && !has_standby {
-            members = unavailable;
+            members = std::mem::take(&mut unavailable);
         }
         let mut view = View::new(number, topic.members(members), has_standby);
         view.local = local;
+        view.unavailable = topic.members(unavailable);
         view
     }
 
