@@ -45,7 +45,8 @@ pub(crate) struct ListedRow {
 pub(crate) struct Backlog {
     /// The number of parked rows, up to [`MAX_COUNTED`].
     pub(crate) parked: u64,
-    /// The earliest due time among the other rows. A new post is due from its creation.
+    /// The earliest due time among the other rows. A new post and an urgent row are due from their
+    /// creation.
     pub(crate) earliest_due: Option<u64>,
 }
 

@@ -19,7 +19,6 @@ use crate::service::entity::host::stored::PendingMessages;
 use crate::service::entity::storage::parked::ParkedCounts;
 use crate::service::entity::storage::{request, upkeep};
 use crate::service::journal::{DeliveryRegistry, Store, StoreError};
-use crate::store::pending::URGENT;
 use crate::store::pending_listing::{MAX_COUNTED, Selection};
 
 #[derive(Default)]
@@ -135,9 +134,7 @@ async fn inspect(core: &Arc<Core>, store: &Store) -> Result<Vec<Finding>, StoreE
         let messages = PendingMessages { core: Arc::clone(core), store: store.clone(), kind };
         let backlog = messages.backlog().await?;
         let time = backlog.server_time.unwrap_or_else(|| core.clock.ms());
-        // The due time of a cancellation says nothing about its age.
-        let earliest_due = backlog.value.earliest_due.filter(|due| *due != URGENT);
-        let delay_ms = earliest_due.map_or(0, |due| time.saturating_sub(due));
+        let delay_ms = backlog.value.earliest_due.map_or(0, |due| time.saturating_sub(due));
         let delay = Duration::from_millis(delay_ms);
         let parked = backlog.value.parked;
         if parked > 0 || delay > MAX_DELAY {

@@ -166,12 +166,15 @@ const BACKLOG: &str = "WITH buckets AS (SELECT unnest(buckets) AS bucket, unnest
         LATERAL (SELECT FROM tellwire.pending it \
             WHERE it.kind = $1 AND it.bucket = buckets.bucket AND it.due = $3 \
             ORDER BY it.id LIMIT $2) probe LIMIT $2) parked), \
-    (SELECT min(CASE WHEN buckets.due > 0 THEN nullif(buckets.due, $3) ELSE least(\
+    (SELECT min(CASE WHEN buckets.due > 1 THEN nullif(buckets.due, $3) ELSE least(\
         (SELECT it.scheduled FROM tellwire.pending it \
             WHERE it.kind = $1 AND it.bucket = buckets.bucket AND it.due = 0 \
             ORDER BY it.id LIMIT 1), \
+        (SELECT it.scheduled FROM tellwire.pending it \
+            WHERE it.kind = $1 AND it.bucket = buckets.bucket AND it.due = 1 \
+            ORDER BY it.id LIMIT 1), \
         (SELECT it.due FROM tellwire.pending it \
-            WHERE it.kind = $1 AND it.bucket = buckets.bucket AND it.due > 0 AND it.due < $3 \
+            WHERE it.kind = $1 AND it.bucket = buckets.bucket AND it.due > 1 AND it.due < $3 \
             ORDER BY it.due LIMIT 1)) END) FROM buckets)";
 /// The largest ID that the column can hold.
 const MAX_ID: u64 = i64::MAX.unsigned_abs();

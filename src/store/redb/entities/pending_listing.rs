@@ -8,7 +8,7 @@ use redb::ReadOnlyTable;
 
 use super::pending::{BY_BUCKET, BucketKey, PENDING, RowKey, RowValue};
 use crate::store::StoreError;
-use crate::store::pending::{Attributes, IMMEDIATE, PARKED, RowStatus};
+use crate::store::pending::{Attributes, IMMEDIATE, PARKED, RowStatus, URGENT};
 use crate::store::pending_listing::{
     Backlog, ListedRow, MAX_COUNTED, MAX_KINDS, MAX_LISTED, MAX_OLDEST, MAX_SEARCHED, Selection,
 };
@@ -183,11 +183,13 @@ impl Tables {
             let rows = |first, last| {
                 self.by_bucket.range((kind, bucket, first, 0)..=(kind, bucket, last, u64::MAX))
             };
-            if let Some((bucket_key, key)) = rows(IMMEDIATE, IMMEDIATE)?.next().transpose()? {
-                let post = self.row((kind, key.value(), IMMEDIATE, bucket_key.value().3))?;
-                due_times.push(post.status.scheduled);
+            for due in [IMMEDIATE, URGENT] {
+                if let Some((bucket_key, key)) = rows(due, due)?.next().transpose()? {
+                    let post = self.row((kind, key.value(), due, bucket_key.value().3))?;
+                    due_times.push(post.status.scheduled);
+                }
             }
-            if let Some((bucket_key, _)) = rows(IMMEDIATE + 1, PARKED - 1)?.next().transpose()? {
+            if let Some((bucket_key, _)) = rows(URGENT + 1, PARKED - 1)?.next().transpose()? {
                 due_times.push(bucket_key.value().2);
             }
             for (entry, _) in rows(PARKED, PARKED)?.zip(parked..MAX_COUNTED) {
