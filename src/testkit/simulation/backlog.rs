@@ -1,6 +1,6 @@
 //! Finds and describes the stored work that is left: reminders, posts and journal records.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -8,8 +8,10 @@ use async_trait::async_trait;
 use super::hosts::Host;
 use super::state::State;
 use crate::event::OneLine;
-use crate::node::clock::test_clock::{TaskName, Timetable};
-use crate::service::entity::simulation::{describe_post, due_time, hosted_kinds, running_tasks};
+use crate::node::clock::test_clock::{Delays, TaskName, Timetable};
+use crate::service::entity::simulation::{
+    describe_post, due_time, held_keys, hosted_kinds, running_tasks,
+};
 use crate::store::pending::PARKED;
 use crate::store::pending_listing::ListedRow;
 use crate::store::{JournalCache, OffsetStorage, ReadLimit};
@@ -104,20 +106,24 @@ impl State {
 
 #[async_trait]
 impl Timetable for State {
-    async fn earliest_due(&self, hanging: &BTreeSet<TaskName>) -> Option<u64> {
+    async fn earliest_due(&self, delays: &Delays) -> Option<u64> {
         let tables = self.database.server.tables();
         let mut kinds = tables.pending_kinds().ok()?;
         kinds.retain(|kind| !self.is_kept_down(kind));
-        if hanging.is_empty() {
+        if delays.hanging.is_empty() && delays.held.is_empty() {
             return kinds.iter().filter_map(|kind| tables.backlog(kind).ok()?.earliest_due).min();
         }
         let mut rows = tables.all_pending().ok()?;
         rows.retain(|(kind, _)| kinds.iter().any(|other| **other == **kind));
-        rows.iter().filter_map(|(kind, row)| due_time(kind, row, hanging)).min()
+        rows.iter().filter_map(|(kind, row)| due_time(kind, row, delays)).min()
     }
 
     fn running_tasks(&self) -> Vec<TaskName> {
         self.nodes().iter().flat_map(running_tasks).collect()
+    }
+
+    fn held_keys(&self) -> Vec<(TaskName, u64)> {
+        self.nodes().iter().flat_map(held_keys).collect()
     }
 }
 

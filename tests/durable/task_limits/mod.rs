@@ -1,17 +1,19 @@
 //! The limits of tasks, the retries that an attempt chooses, and the wait of a stop.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
+mod cancellations;
+
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tellwire::diagnostic::Code;
 use tellwire::entity::{Entities, EntityId, GaveUp, Limit, Task, TaskId};
 use tellwire::prelude::*;
-use tellwire::testkit::{Network, SimulatedDatabase};
+use tellwire::testkit::{Faults, Network, SimulatedDatabase, Simulation, TestClock, World};
 use tokio::time::{Instant, sleep};
 
 use crate::fixtures::{Backend, WAIT, eventually, problem, single_node};
@@ -76,6 +78,66 @@ async fn rate_alone_is_used_up_and_not_exceeded() {
         sleep(20 * SECOND).await;
         let begun = site.log.lock().starts.len();
         assert!(expected.contains(&begun), "{begun} starts at {starts} per {period} s");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn raised_rate_applies_to_the_tasks_that_start_afterwards() {
+    let (site, _network) = Site::in_virtual_time(256).await;
+    sleep(70 * SECOND).await;
+    for (period, starts) in [(86_400, 1), (1, 2)] {
+        let job = Job { concurrency: 8, rate: Some((100, period)), ..Job::new(Step::Succeed) };
+        site.start("a", 1, &job).await;
+        sleep(SECOND).await;
+        assert_eq!(site.starts(), starts);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn advance_runs_the_tasks_that_the_rate_allows_in_the_skipped_time() {
+    let (site, clock, _network) = Site::with_test_clock().await;
+    site.start("a", 10, &Job { rate: Some((1, 3_600)), ..Job::new(Step::Succeed) }).await;
+    clock.advance(9_000 * SECOND).await.unwrap();
+    assert_eq!(site.starts(), 3);
+    clock.advance(86_400 * SECOND).await.unwrap();
+    assert_eq!(site.starts(), 10);
+}
+
+#[tokio::test(start_paused = true)]
+async fn advance_waits_for_a_key_that_is_busy_for_longer_than_a_task_may_hang() {
+    let (site, clock, _network) = Site::with_test_clock().await;
+    site.start("a", 7, &Job::new(Step::Sleep(90))).await;
+    clock.advance(SECOND).await.unwrap();
+    assert_eq!((site.starts(), site.running()), (7, 0));
+}
+
+#[test]
+fn suspects_of_a_key_wait_no_longer_than_other_suspects() {
+    fn start(node: &Node, store: &Store, _: &World) -> Result<(), BoxError> {
+        node.tasks_of(Jobs(Arc::default())).shards(16).persist_in(store).start()?;
+        node.entities_of(|_| Sender).shards(16).editable().persist_in(store).start()?;
+        Ok(())
+    }
+    for key in [None, Some("t".to_owned())] {
+        let simulation = Simulation::new(1, start).hosts(1..=1).faults(Faults::NONE);
+        let simulation = simulation.settle_timeout(3_600 * SECOND).time_limit(7_200 * SECOND);
+        simulation.run(0..1, async |world| {
+            let sender = world.client().entity_of::<Sender>("a");
+            let job = Job { key: key.clone(), concurrency: 8, ..Job::new(Step::Sleep(200)) };
+            sender.ask(&Command::Start(8, job), 60 * SECOND).await?;
+            for _ in 0..3 {
+                sleep(60 * SECOND).await;
+                world.crash(1);
+                world.restart(1).await;
+            }
+            let began = Instant::now();
+            world.settle().await;
+            let took = began.elapsed();
+            let outcomes = sender.read(60 * SECOND).await?.unwrap().outcomes;
+            assert_eq!(Vec::from_iter(outcomes.into_values()), [const { None }; 8]);
+            assert!(took < 600 * SECOND, "key {key:?}: {took:?}");
+            Ok(())
+        });
     }
 }
 
@@ -196,8 +258,16 @@ impl Site {
     }
 
     async fn in_virtual_time(max_in_flight: usize) -> (Self, Network) {
-        let network = Network::builder(1).seeds([0]).invariants(Vec::new()).start().await.unwrap();
+        let network = network_of_one().await;
         (Self::new(network.node(0).unwrap(), &Store::in_memory(), max_in_flight), network)
+    }
+
+    async fn with_test_clock() -> (Self, TestClock, Network) {
+        let clock = TestClock::new(SystemTime::now());
+        let shared = clock.clone();
+        let network = Network::builder(1).seeds([0]).invariants(Vec::new());
+        let network = network.each(move |_, node| node.wall_clock(&shared)).start().await.unwrap();
+        (Self::new(network.node(0).unwrap(), &Store::in_memory(), 256), clock, network)
     }
 
     async fn send(&self, sender: &str, command: &Command) {
@@ -216,6 +286,10 @@ impl Site {
         tokio::time::timeout(2 * WAIT, state).await.unwrap().unwrap().outcomes
     }
 
+    fn starts(&self) -> usize {
+        self.log.lock().starts.len()
+    }
+
     fn running(&self) -> usize {
         self.log.lock().running
     }
@@ -223,6 +297,10 @@ impl Site {
     async fn until_running(&self, count: usize) {
         eventually(async || (self.running() == count).then_some(())).await;
     }
+}
+
+async fn network_of_one() -> Network {
+    Network::builder(1).seeds([0]).invariants(Vec::new()).start().await.unwrap()
 }
 
 #[derive(Clone, Serialize, Deserialize, RemoteMessage)]
@@ -242,6 +320,7 @@ struct Job {
 enum Step {
     Succeed,
     Sleep(u32),
+    Hang,
     FailThenHang,
     RetryAfter(u32),
     GiveUp,
@@ -300,7 +379,7 @@ impl Task for Jobs {
                 let _running = Running::new(&self.0);
                 match step {
                     Step::Sleep(seconds) => sleep(seconds * SECOND).await,
-                    Step::FailThenHang => pending().await,
+                    Step::Hang | Step::FailThenHang => pending().await,
                     _ => {}
                 }
                 return Ok(());
@@ -330,6 +409,8 @@ enum Command {
     Start(usize, Job),
     StartUnaware(Job),
     Cancel(usize),
+    /// Starts tasks, and cancels all but the first in the same turn.
+    StartAndCancel(usize, Job),
     Ended(usize),
 }
 
@@ -369,6 +450,15 @@ impl PersistentEntity for Sender {
                 tasks.push(Some(
                     cx.start_task::<UnlimitedJobs>(&job, &Command::Ended(tasks.len()))?,
                 ));
+            }
+            Command::StartAndCancel(count, job) => {
+                for index in 0..count {
+                    let task = cx.start_task::<Jobs>(&job, &Command::Ended(tasks.len()))?;
+                    tasks.push(None);
+                    if index > 0 {
+                        cx.cancel_task(task)?;
+                    }
+                }
             }
             Command::Cancel(index) => {
                 let text = tasks[index].as_ref().unwrap().to_string();

@@ -1,6 +1,6 @@
 //! Skipping time: stops at each stored message, and lets the periodic work catch up.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -24,12 +24,20 @@ pub struct Overdue {
 /// The kind and the key of a task.
 pub(crate) type TaskName = (Arc<str>, Arc<str>);
 
+/// The tasks that do not start or end at the due times of their rows.
+#[derive(Default)]
+pub(crate) struct Delays {
+    pub(crate) hanging: BTreeSet<TaskName>,
+    /// The keys that wait for their rates, each with the end of its wait in Unix milliseconds.
+    pub(crate) held: BTreeMap<TaskName, u64>,
+}
+
 /// The stored messages that follow a test clock.
 #[async_trait]
 pub(crate) trait Timetable: Send + Sync {
     /// Returns the earliest due time in Unix milliseconds, ignoring parked messages and the inputs
-    /// of the `hanging` tasks.
-    async fn earliest_due(&self, hanging: &BTreeSet<TaskName>) -> Option<u64>;
+    /// of the hanging tasks.
+    async fn earliest_due(&self, delays: &Delays) -> Option<u64>;
 
     /// Returns the number of deliveries so far, or `None` while a delivery is running.
     fn past_deliveries(&self) -> Option<u64> {
@@ -37,6 +45,11 @@ pub(crate) trait Timetable: Send + Sync {
     }
 
     fn running_tasks(&self) -> Vec<TaskName> {
+        Vec::new()
+    }
+
+    /// Returns the entries for [`Delays::held`].
+    fn held_keys(&self) -> Vec<(TaskName, u64)> {
         Vec::new()
     }
 
@@ -61,8 +74,8 @@ struct TaskWatch {
 }
 
 impl TestClock {
-    /// Lets `duration` pass for the reminders, declared schedules, delayed posts, retries and
-    /// stored replies of the nodes that use this clock.
+    /// Lets `duration` pass for the reminders, declared schedules, delayed posts, retries, rates of
+    /// tasks and stored replies of the nodes that use this clock.
     ///
     /// The clock skips to each stored message in turn, and waits until the message has been
     /// handled. Unlike a step, a skip is adopted immediately. Timers and timeouts are not affected,
@@ -157,8 +170,10 @@ impl TestClock {
         for _ in 0..MAX_PASSES {
             let before: Option<u64> = deliveries();
             let hanging = self.hanging_tasks(tasks, &timetables);
+            let held = timetables.iter().flat_map(|timetable| timetable.held_keys()).collect();
+            let delays = Delays { hanging, held };
             for timetable in &timetables {
-                let due = timetable.earliest_due(&hanging).await.map(Duration::from_millis);
+                let due = timetable.earliest_due(&delays).await.map(Duration::from_millis);
                 earliest = earliest.into_iter().chain(due).min();
             }
             let is_due = earliest.is_some_and(|due| due <= self.since_1970());
@@ -277,7 +292,7 @@ mod tests {
 
     #[async_trait]
     impl Timetable for Kind {
-        async fn earliest_due(&self, _: &BTreeSet<TaskName>) -> Option<u64> {
+        async fn earliest_due(&self, _: &Delays) -> Option<u64> {
             let due = self.places.lock()[self.index];
             sleep(SECOND / 10).await;
             due

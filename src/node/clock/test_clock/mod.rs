@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 pub use self::advance::Overdue;
-pub(crate) use self::advance::{TaskName, Timetable};
+pub(crate) use self::advance::{Delays, TaskName, Timetable};
 use super::now;
 
 /// A wall clock for tests, which can be set, stepped, advanced and made to drift.

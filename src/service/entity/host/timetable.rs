@@ -1,7 +1,6 @@
 //! Connects the stored messages of a kind to the node's test clock, so that the clock can skip to
 //! each of them.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -9,10 +8,11 @@ use async_trait::async_trait;
 
 use super::kind::Kind;
 use super::service::KindRegistry;
-use crate::node::clock::test_clock::{TaskName, Timetable};
+use crate::node::clock::test_clock::{Delays, TaskName, Timetable};
 use crate::node::core::Core;
+use crate::service::entity::storage::limit::is_shared_key;
 use crate::service::entity::storage::request;
-use crate::store::pending::{IMMEDIATE, PARKED};
+use crate::store::pending::{IMMEDIATE, PARKED, URGENT};
 use crate::store::pending_listing::{ListedRow, MAX_LISTED, Selection};
 use crate::store::{Store, StoreError};
 
@@ -45,43 +45,60 @@ pub(crate) fn is_complete(kind: &Kind) -> bool {
         && dispatcher.is_none_or(|dispatcher| dispatcher.has_stored_schedules())
 }
 
-/// Returns the tasks of a kind that are running on this node, or wait for their limits.
+/// Returns the tasks of a kind that are running on this node.
 pub(crate) fn running_tasks(kind: &Kind) -> Vec<TaskName> {
-    let runtime = kind.runtime();
-    let runtime =
-        runtime.filter(|runtime| runtime.dispatcher().is_some_and(|due| due.tasks.is_some()));
-    let keys = runtime.into_iter().flat_map(|runtime| {
-        let limited = runtime.dispatcher().map(|dispatcher| dispatcher.limited_keys());
-        runtime.active_keys().into_iter().chain(limited.unwrap_or_default())
-    });
+    let Some(runtime) = kind.runtime() else { return Vec::new() };
+    let Some(dispatcher) = runtime.dispatcher().filter(|due| due.tasks.is_some()) else {
+        return Vec::new();
+    };
+    let unlimited = runtime.active_keys().into_iter().filter(|key| !is_shared_key(key));
+    let limited = dispatcher.limited_attempts().into_iter();
+    let keys = unlimited.chain(limited.map(|(key, token)| limited_name(&key, token)));
     keys.map(|key| (Arc::clone(&kind.name), key)).collect()
 }
 
+/// Returns the shared keys of a kind that wait for their rates on this node, with their due times.
+pub(crate) fn held_keys(kind: &Kind) -> Vec<(TaskName, u64)> {
+    let keys = kind.runtime().and_then(|runtime| Some(runtime.dispatcher()?.held_keys()));
+    keys.into_iter().flatten().map(|(key, until)| ((Arc::clone(&kind.name), key), until)).collect()
+}
+
 /// Returns the time at which a row is due, unless it is parked or the input of a hanging task.
-pub(crate) fn due_time(kind: &str, row: &ListedRow, hanging: &BTreeSet<TaskName>) -> Option<u64> {
-    let is_hanging =
-        || ["", &row.key].into_iter().any(|key| hanging.contains(&(kind.into(), key.into())));
-    match row.status.due {
-        _ if row.format == request::TASK && is_hanging() => None,
-        PARKED => None,
-        IMMEDIATE => Some(row.status.scheduled),
-        due => Some(due),
-    }
+pub(crate) fn due_time(kind: &str, row: &ListedRow, delays: &Delays) -> Option<u64> {
+    let is_hanging = || {
+        let token = row.attributes.token.filter(|_| is_shared_key(&row.key));
+        let name = token.map_or_else(|| row.key.as_str().into(), |id| limited_name(&row.key, id));
+        [Arc::default(), name].into_iter().any(|key| delays.hanging.contains(&(kind.into(), key)))
+    };
+    let due = match row.status.due {
+        _ if row.format == request::TASK && is_hanging() => return None,
+        PARKED => return None,
+        URGENT => return Some(row.status.scheduled),
+        IMMEDIATE => row.status.scheduled,
+        due => due,
+    };
+    let held_until = delays.held.get(&(kind.into(), row.key.as_str().into()));
+    Some(held_until.map_or(due, |until| due.max(*until)))
+}
+
+/// Returns the name that distinguishes a limited task from the other tasks of its key.
+fn limited_name(key: &str, token: u128) -> Arc<str> {
+    format!("{key}/{token:032x}").into()
 }
 
 async fn earliest_due(
     store: &Store,
     kind: &Arc<str>,
-    hanging: &BTreeSet<TaskName>,
+    delays: &Delays,
 ) -> Result<Option<u64>, StoreError> {
-    if hanging.iter().all(|(other, _)| other != kind) {
+    if delays.hanging.iter().chain(delays.held.keys()).all(|(other, _)| other != kind) {
         return Ok(store.session().backlog(Arc::clone(kind)).await?.value.earliest_due);
     }
     let mut earliest = None;
     let mut selection = Selection::After(Arc::default(), 0, 0);
     loop {
         let rows = store.session().list_pending(Arc::clone(kind), selection).await?;
-        earliest = rows.iter().filter_map(|row| due_time(kind, row, hanging)).chain(earliest).min();
+        earliest = rows.iter().filter_map(|row| due_time(kind, row, delays)).chain(earliest).min();
         let Some(last) = rows.last().filter(|_| rows.len() == MAX_LISTED) else {
             return Ok(earliest);
         };
@@ -103,16 +120,20 @@ impl KindTimetable {
 
 #[async_trait]
 impl Timetable for KindTimetable {
-    async fn earliest_due(&self, hanging: &BTreeSet<TaskName>) -> Option<u64> {
+    async fn earliest_due(&self, delays: &Delays) -> Option<u64> {
         // While the timetable is incomplete or unreadable, any message may be due.
         if !is_complete(&self.kind) {
             return Some(IMMEDIATE);
         }
-        earliest_due(&self.store()?, &self.kind.name, hanging).await.unwrap_or(Some(IMMEDIATE))
+        earliest_due(&self.store()?, &self.kind.name, delays).await.unwrap_or(Some(IMMEDIATE))
     }
 
     fn running_tasks(&self) -> Vec<TaskName> {
         running_tasks(&self.kind)
+    }
+
+    fn held_keys(&self) -> Vec<(TaskName, u64)> {
+        held_keys(&self.kind)
     }
 
     async fn unhosted_kinds(&self) -> Vec<Arc<str>> {
@@ -120,7 +141,7 @@ impl Timetable for KindTimetable {
         let mut unhosted = Vec::new();
         for kind in store.session().pending_kinds().await.unwrap_or_default() {
             if !self.has_hosts(&kind) {
-                let due = earliest_due(&store, &kind, &BTreeSet::new()).await.unwrap_or_default();
+                let due = earliest_due(&store, &kind, &Delays::default()).await.unwrap_or_default();
                 unhosted.extend(due.filter(|due| *due <= self.core.clock.ms()).map(|_| kind));
             }
         }

@@ -42,6 +42,12 @@ pub(crate) fn running_tasks(node: &Node) -> Vec<TaskName> {
     kinds.flat_map(|kind| timetable::running_tasks(&kind)).collect()
 }
 
+/// Returns the shared keys that wait for their rates on a node, with their due times.
+pub(crate) fn held_keys(node: &Node) -> Vec<(TaskName, u64)> {
+    let kinds = kinds(node).into_iter().flat_map(|kinds| kinds.all());
+    kinds.flat_map(|kind| timetable::held_keys(&kind)).collect()
+}
+
 /// Names the tasks and the turns that are running on a node.
 pub(crate) fn running_work(node: &Node) -> Vec<String> {
     let mut names = Vec::new();

@@ -26,6 +26,11 @@ struct Usage {
     running: Vec<Running>,
     /// The time from which the allowance is full.
     refilled_at: Instant,
+    /// The shortest interval among the rates of the key's tasks.
+    shortest_interval: Duration,
+    /// Like `refilled_at`, if every start had the shortest interval. A change of the rate can cap
+    /// `refilled_at`, so this time keeps alternating rates within the highest of them.
+    paced_until: Instant,
     /// Whether the next start waits until an admitted attempt has begun.
     awaits_begin: bool,
 }
@@ -36,8 +41,9 @@ pub(crate) struct Running {
     /// The ID of the task's row.
     pub(crate) id: u64,
     pub(crate) token: u128,
-    /// Whether the attempt is suspected of crashing its hosts, and must run alone.
-    pub(crate) is_isolated: bool,
+    /// The time until which no further attempt starts, if this attempt is suspected of crashing its
+    /// hosts.
+    pub(crate) isolated_until: Option<Instant>,
     pub(crate) cancel: CancellationToken,
     /// The share of the allowance that the attempt takes when its handler begins. An attempt that
     /// is delayed until then must not add to the burst of later attempts.
@@ -68,19 +74,26 @@ impl Allowances {
         let usage = self.usage(key, now);
         let is_full =
             quota.concurrency.is_some_and(|most| count(usage.running.iter()) >= most.get());
-        if is_full || usage.is_isolating() {
+        if is_full {
             return Err(Wait::Attempt);
+        } else if let Some(until) = usage.isolated_until(now) {
+            return Err(Wait::Until(until));
         }
         let Some(Rate { interval, burst }) = quota.rate() else { return Ok(()) };
         let emptied = known_since + interval * (burst - 1) + interval.min(MAX_FIRST_WAIT);
-        usage.refilled_at = usage.refilled_at.max(emptied);
+        // The starts at a lower rate leave this rate's allowance empty at worst.
+        usage.refilled_at = usage.refilled_at.max(emptied).min(now + interval * burst);
+        usage.shorten_interval(interval, now);
         let reserved = count(usage.running.iter().filter(|running| running.reserved.is_some()));
         usage.awaits_begin = reserved >= burst;
         if usage.awaits_begin {
             return Err(Wait::Attempt);
         }
-        let missing = usage.refilled_at.saturating_duration_since(now);
-        match missing.saturating_sub(interval * (burst - reserved - 1)) {
+        let wait = |full_at: Instant, interval: Duration| {
+            full_at.saturating_duration_since(now).saturating_sub(interval * (burst - reserved - 1))
+        };
+        let paced = wait(usage.paced_until, usage.shortest_interval);
+        match wait(usage.refilled_at, interval).max(paced) {
             Duration::ZERO => Ok(()),
             wait => Err(Wait::Until(now + wait)),
         }
@@ -97,6 +110,8 @@ impl Allowances {
         let attempt = usage.running.iter_mut().find(|running| running.id == id);
         if let Some(interval) = attempt.and_then(|attempt| attempt.reserved.take()) {
             usage.refilled_at = usage.refilled_at.max(now) + interval;
+            usage.shorten_interval(interval, now);
+            usage.paced_until = usage.paced_until.max(now) + usage.shortest_interval;
         }
         std::mem::take(&mut usage.awaits_begin)
     }
@@ -113,10 +128,15 @@ impl Allowances {
         self.by_key.get(key).map_or(&[], |usage| &usage.running)
     }
 
-    /// Returns the number of running attempts of all keys.
-    #[cfg(feature = "admin")]
-    pub(crate) fn total_running(&self) -> usize {
-        self.by_key.values().map(|usage| usage.running.len()).sum()
+    /// Returns whether a suspected attempt holds back the other attempts of its key.
+    pub(crate) fn is_isolating(&self, key: &str, now: Instant) -> bool {
+        self.by_key.get(key).is_some_and(|usage| usage.isolated_until(now).is_some())
+    }
+
+    /// Returns the running attempts of all keys.
+    pub(crate) fn all_running(&self) -> impl Iterator<Item = (&Arc<str>, &Running)> {
+        let keys = self.by_key.iter();
+        keys.flat_map(|(key, usage)| usage.running.iter().map(move |running| (key, running)))
     }
 
     /// Forgets the keys whose allowance has refilled.
@@ -130,18 +150,35 @@ impl Allowances {
             self.by_key.retain(|_, usage| !usage.running.is_empty());
             self.forgotten_at = Some(now);
         }
-        let unused = || Usage { running: Vec::new(), refilled_at: now, awaits_begin: false };
+        let unused = || Usage {
+            running: Vec::new(),
+            refilled_at: now,
+            shortest_interval: Duration::MAX,
+            paced_until: now,
+            awaits_begin: false,
+        };
         self.by_key.entry(Arc::clone(key)).or_insert_with(unused)
     }
 }
 
 impl Usage {
     fn is_needed(&self, now: Instant) -> bool {
-        !self.running.is_empty() || self.refilled_at > now
+        !self.running.is_empty() || self.refilled_at.max(self.paced_until) > now
     }
 
-    fn is_isolating(&self) -> bool {
-        self.running.iter().any(|running| running.is_isolated)
+    fn isolated_until(&self, now: Instant) -> Option<Instant> {
+        let times = self.running.iter().filter_map(|running| running.isolated_until);
+        times.max().filter(|until| *until > now)
+    }
+
+    /// Adopts a higher rate, at which the same number of starts is missing from the allowance.
+    fn shorten_interval(&mut self, interval: Duration, now: Instant) {
+        if interval < self.shortest_interval {
+            let missing = self.paced_until.saturating_duration_since(now);
+            let starts = missing.div_duration_f64(self.shortest_interval);
+            self.paced_until = now + interval.mul_f64(starts);
+            self.shortest_interval = interval;
+        }
     }
 }
 
@@ -154,3 +191,39 @@ fn count<'a>(attempts: impl Iterator<Item = &'a Running>) -> u32 {
 const MAX_FIRST_WAIT: Duration = Duration::from_secs(60);
 /// The number of keys at which all keys start over without an allowance, as in a new shard.
 const MAX_KEYS: usize = 250_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::clock::now;
+    use crate::service::entity::storage::limit::Limit;
+
+    #[test]
+    fn alternating_rates_stay_within_the_higher_rate() {
+        let second = Duration::from_secs(1);
+        let fast = Limit::per("").concurrency(8).rate(100, 10 * second).quota;
+        for (burst, period, run) in [(8, 1_000, 1), (8, 1_000, 7), (1, 11, 1), (4, 20, 3)] {
+            let slow = Limit::per("").concurrency(burst).rate(100, period * second).quota;
+            let (key, began) = (Arc::from("key"), now());
+            let mut allowances = Allowances::default();
+            allowances.open(0, began);
+            let (mut time, mut starts) = (began, 0);
+            while time < began + 600 * second {
+                let quota = if starts % (run + 1) == 0 { fast } else { slow };
+                if let Err(wait) = allowances.check((0, &key), quota, time) {
+                    let Wait::Until(until) = wait else { panic!("no attempt is running") };
+                    time = until;
+                    continue;
+                }
+                let reserved = quota.rate().map(|rate| rate.interval);
+                let cancel = CancellationToken::new();
+                let attempt = Running { id: 1, token: 1, isolated_until: None, cancel, reserved };
+                allowances.admit(&key, attempt, time);
+                allowances.begin(&key, 1, time);
+                allowances.end(&key, 1, time);
+                starts += 1;
+            }
+            assert!((60..=6_008).contains(&starts), "{starts} starts with a period of {period} s");
+        }
+    }
+}

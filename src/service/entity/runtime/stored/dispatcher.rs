@@ -30,13 +30,14 @@ use crate::service::entity::runtime::{EntityRuntime, TurnOptions};
 use crate::service::entity::storage::agenda::{Agenda, Plan, Rest, Wakeup};
 use crate::service::entity::storage::allowances::Allowances;
 use crate::service::entity::storage::declared::Declared;
+use crate::service::entity::storage::limit::is_shared_key;
 use crate::service::entity::storage::marks::Marks;
 use crate::service::entity::storage::persistence::{Commit, EntityStore, PersistError};
 use crate::service::entity::storage::store_clock::StoreClock;
 use crate::service::entity::storage::upkeep;
 use crate::service::journal::Store;
 use crate::service::redelivery::{BACKOFF, DEFAULT_MAX_ATTEMPTS};
-use crate::store::pending::{IMMEDIATE, PendingChange, SCHEDULE_NAME};
+use crate::store::pending::{IMMEDIATE, PendingChange, SCHEDULE_NAME, URGENT};
 use crate::store::{WriteOp, slot_of};
 
 /// The delivery of stored messages to the entities of one kind on this node.
@@ -193,12 +194,21 @@ impl Dispatcher {
 
     /// Records that the cancellation of a task is committed, and wakes the task if it is waiting.
     pub(crate) fn hint_cancelled(self: &Arc<Self>, key: &str, runtime: &EntityRuntime) {
+        if self.tasks.is_some() && is_shared_key(key) {
+            return self.wake_for_cancellations(&key.into());
+        }
         let wakeup =
             self.tasks.as_ref().and_then(|_| self.agenda.lock().wake_cancelled(&key.into()));
         match wakeup {
             Some(wakeup) => runtime.deliver(Ticket::new(self, wakeup)),
             None => self.hint(slot_of(key), IMMEDIATE),
         }
+    }
+
+    /// Lets a shared key carry out its cancellations, even if no place is free.
+    pub(super) fn wake_for_cancellations(&self, key: &Arc<str>) {
+        self.agenda.lock().note_cancellation(key);
+        self.changed.notify_one();
     }
 
     /// Lets a shared key start further attempts.
@@ -218,13 +228,21 @@ impl Dispatcher {
 
     #[cfg(feature = "admin")]
     pub(crate) fn running_tasks(&self) -> usize {
-        self.tasks.as_ref().map_or(0, RunningTasks::count) + self.allowances.lock().total_running()
+        let limited = self.allowances.lock().all_running().count();
+        self.tasks.as_ref().map_or(0, RunningTasks::count) + limited
     }
 
-    /// Returns the shared keys that have running attempts, or wait for their rates.
+    /// Returns the shared key and the token of each running attempt of a limited task.
     #[cfg(feature = "testkit")]
-    pub(crate) fn limited_keys(&self) -> Vec<Arc<str>> {
-        self.agenda.lock().limited_keys().cloned().collect()
+    pub(crate) fn limited_attempts(&self) -> Vec<(Arc<str>, u128)> {
+        let allowances = self.allowances.lock();
+        allowances.all_running().map(|(key, attempt)| (Arc::clone(key), attempt.token)).collect()
+    }
+
+    /// Returns the shared keys that only wait for their rates, each with the end of its wait.
+    #[cfg(feature = "testkit")]
+    pub(crate) fn held_keys(&self) -> Vec<(Arc<str>, u64)> {
+        self.agenda.lock().held_keys().map(|(key, until)| (Arc::clone(key), until)).collect()
     }
 
     /// Returns whether `max_in_flight` has been reached since the last call.
@@ -255,7 +273,8 @@ impl Dispatcher {
         let mut refresh_at = deadline_after(REFRESH_INTERVAL);
         let mut reset_at = deadline_after(RESET_INTERVAL);
         while !core.is_finishing() {
-            if refresh_at <= now() {
+            let is_refreshing = refresh_at <= now();
+            if is_refreshing {
                 refresh_at = deadline_after(REFRESH_INTERVAL);
                 self.allowances.lock().prune(self.clock.instant());
                 let mut agenda = self.agenda.lock();
@@ -267,7 +286,13 @@ impl Dispatcher {
                     agenda.forget_ids();
                 }
             }
-            match self.step(core, store, runtime).await {
+            let step = async {
+                if is_refreshing && self.tasks.is_some() {
+                    Box::pin(self.find_cancellations(store)).await?;
+                }
+                self.step(core, store, runtime).await
+            };
+            match step.await {
                 Ok(true) => tokio::task::yield_now().await,
                 Ok(false) => {
                     let due = self.agenda.lock().next_wakeup();
@@ -315,6 +340,21 @@ impl Dispatcher {
             }
             self.changed.notify_one();
         }
+    }
+
+    /// Looks for the cancellations of limited tasks whose hints were lost.
+    async fn find_cancellations(&self, store: &EntityStore) -> Result<(), PersistError> {
+        let running: Vec<_> =
+            self.allowances.lock().all_running().map(|(key, _)| Arc::clone(key)).collect();
+        let scans = self.agenda.lock().cancellation_scans(&running);
+        for scan in scans {
+            let found = store.due_keys(scan, &self.clock).await?;
+            for row in found.keys.iter().filter(|row| row.due == URGENT && is_shared_key(&row.key))
+            {
+                self.wake_for_cancellations(&row.key);
+            }
+        }
+        Ok(())
     }
 
     /// Wakes the queued entities, or those that a scan finds. Returns `false` if nothing is due.

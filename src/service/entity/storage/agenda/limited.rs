@@ -3,9 +3,12 @@
 //! The entity of a shared key only starts attempts, and lends a place to each of them. While the
 //! key is at its limit, it stays busy without a place, so that the scans skip its backlog.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::{Agenda, Phase};
+use super::{Agenda, MAX_QUEUED, MAX_RANGES, Phase, Wakeup};
+use crate::service::entity::storage::limit::is_shared_key;
+use crate::store::pending::{DueScan, ScanRange};
 
 /// The wait of a shared key that cannot start a further attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,7 +32,9 @@ impl Agenda {
             None => false,
         };
         if is_available {
-            self.set_phase(key, Phase::Waiting);
+            if let Some(busy) = self.set_phase(key, Phase::Waiting) {
+                busy.position = None;
+            }
             self.placed += 1;
         }
         is_available
@@ -50,10 +55,57 @@ impl Agenda {
         }
     }
 
-    /// Returns the keys that are at their limits.
+    /// Wakes a shared key even if no place is free, after any delivery that is in progress.
+    pub(crate) fn note_cancellation(&mut self, key: &Arc<str>) {
+        if self.cancelling.len() < MAX_QUEUED {
+            self.cancelling.insert(Arc::clone(key));
+        } else {
+            self.resume(key);
+        }
+    }
+
+    /// Returns the scans that find the cancellations of the busy shared keys, which all other scans
+    /// skip, and of the keys in `running`. A cancellation precedes the other timed rows.
+    pub(crate) fn cancellation_scans(&self, running: &[Arc<str>]) -> Vec<DueScan> {
+        let busy = self.busy.iter().filter(|(key, _)| is_shared_key(key));
+        let running = running.iter().map(|key| self.range_of(key));
+        let ranges = BTreeSet::from_iter(busy.map(|(_, busy)| busy.range).chain(running));
+        let timed =
+            |range| ScanRange { slots: self.slots_of(range), posts_after: None, reads_timed: true };
+        let scan = |ranges: &[ScanRange]| DueScan {
+            kind: Arc::clone(&self.kind),
+            ranges: ranges.to_vec(),
+            limit: CANCELLATIONS_PER_RANGE,
+            except: Vec::new(),
+            horizon: self.horizon,
+        };
+        Vec::from_iter(ranges.into_iter().map(timed)).chunks(MAX_RANGES).map(scan).collect()
+    }
+
+    /// Returns the keys that only wait for their rates, each with the end of its wait.
     #[cfg(feature = "testkit")]
-    pub(crate) fn limited_keys(&self) -> impl Iterator<Item = &Arc<str>> {
-        self.limited.iter().map(|(_, key)| key)
+    pub(crate) fn held_keys(&self) -> impl Iterator<Item = (&Arc<str>, u64)> {
+        self.busy.iter().filter_map(|(key, busy)| match busy.phase {
+            Phase::Limited(hold) if !hold.has_attempts => Some((key, hold.until)),
+            _ => None,
+        })
+    }
+
+    /// Wakes the keys that have cancellations. A key that is awake may have read its rows already,
+    /// and is woken again afterwards.
+    pub(super) fn wake_cancelling(&mut self) -> Vec<Wakeup> {
+        let mut woken = Vec::new();
+        for key in std::mem::take(&mut self.cancelling) {
+            let wakeup = self.wake_cancelled(&key);
+            let Some(busy) = self.busy.get_mut(&key) else { continue };
+            if let Some(wakeup) = wakeup {
+                (busy.was_refused, busy.was_skipped) = (true, false);
+                woken.push(wakeup);
+            } else {
+                self.cancelling.insert(key);
+            }
+        }
+        woken
     }
 
     pub(super) fn hold(&mut self, key: &Arc<str>, hold: Hold, now: u64) {
@@ -89,5 +141,7 @@ impl Agenda {
 
 /// The number of keys that can wait for their rates. Further keys are polled, like failed entities.
 const MAX_LIMITED: usize = 250_000;
+/// The rows that a scan for cancellations reads per range. The next scan finds further keys.
+const CANCELLATIONS_PER_RANGE: usize = 8;
 /// The corrections of the clock that do not count as a step.
 const CLOCK_JITTER_MS: u64 = 1_000;

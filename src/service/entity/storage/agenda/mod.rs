@@ -49,6 +49,8 @@ pub(crate) struct Agenda {
     suspects: VecDeque<Arc<str>>,
     /// The keys in [`Phase::Limited`], by the end of their wait.
     limited: BTreeSet<(u64, Arc<str>)>,
+    /// The shared keys that have cancellations to carry out, and need no place for that.
+    cancelling: BTreeSet<Arc<str>>,
     /// The time of the latest [`plan`](Self::plan).
     planned_at: u64,
     /// The entity that may run a suspected message, and the time at which its permission ends.
@@ -79,8 +81,11 @@ struct Busy {
     /// Whether a scan has skipped the entity's rows. Those rows may be newer than the entity's own
     /// read, so the range must be scanned again afterwards.
     was_skipped: bool,
-    /// Whether the entity found no place after a wait. It then keeps its place while it waits.
+    /// Whether the entity found no place after a wait, or was woken without a free place. It then
+    /// keeps its place while it waits.
     was_refused: bool,
+    /// The position in the queue from which a cancellation has woken the entity.
+    position: Option<usize>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -149,6 +154,7 @@ impl Agenda {
             cooling: VecDeque::new(),
             suspects: VecDeque::new(),
             limited: BTreeSet::new(),
+            cancelling: BTreeSet::new(),
             planned_at: 0,
             isolated: None,
         }
@@ -224,6 +230,10 @@ impl Agenda {
         self.end_cooldowns(now);
         self.end_holds(now);
         self.pass_isolation(now);
+        let cancelling = self.wake_cancelling();
+        if !cancelling.is_empty() {
+            return Some(Plan::Wake(cancelling));
+        }
         let can_wake = self.free() > 0 && !self.queued.is_empty();
         let scan = if can_wake && self.is_queue_next { None } else { self.plan_scan(now) };
         if scan.is_none() && !can_wake {
@@ -332,9 +342,10 @@ impl Agenda {
         match self.busy.get(key).map(|busy| busy.phase) {
             None => self.insert(key, range, 0),
             Some(Phase::Queued | Phase::Suspect) => {
+                let position = self.queued.iter().position(|other| other == key);
                 self.queued.retain(|other| other != key);
                 self.suspects.retain(|other| other != key);
-                self.set_phase(key, Phase::Running);
+                self.set_phase(key, Phase::Running)?.position = position;
             }
             Some(Phase::Limited(_)) => _ = self.set_phase(key, Phase::Running),
             Some(Phase::Running | Phase::Waiting | Phase::Cooling) => return None,
@@ -375,8 +386,9 @@ impl Agenda {
         self.isolated.take_if(|(holder, _)| holder == key && !is_isolating);
         let Some(busy) = self.busy.get_mut(key) else { return };
         busy.floor = busy.floor.max(last_post.min(busy.visible));
+        let position = busy.position.take();
         match rest {
-            Rest::Due(Some(IMMEDIATE)) => self.enqueue(key),
+            Rest::Due(Some(IMMEDIATE)) => self.enqueue_at(key, position.unwrap_or(usize::MAX)),
             Rest::Suspect if self.suspects.len() < MAX_QUEUED => {
                 self.set_phase(key, Phase::Suspect);
                 self.suspects.push_back(Arc::clone(key));
@@ -423,7 +435,15 @@ impl Agenda {
 
     fn insert(&mut self, key: &Arc<str>, range: usize, floor: u64) {
         let (phase, visible) = (Phase::Running, self.horizon.settled);
-        let busy = Busy { range, phase, floor, visible, was_skipped: false, was_refused: false };
+        let busy = Busy {
+            range,
+            phase,
+            floor,
+            visible,
+            was_skipped: false,
+            was_refused: false,
+            position: None,
+        };
         self.busy.insert(Arc::clone(key), busy);
         self.placed += 1;
     }
@@ -452,9 +472,13 @@ impl Agenda {
 
     /// Wakes an entity again when a place is free. If the queue is full, a scan finds the entity.
     fn enqueue(&mut self, key: &Arc<str>) {
+        self.enqueue_at(key, usize::MAX);
+    }
+
+    fn enqueue_at(&mut self, key: &Arc<str>, position: usize) {
         if self.queued.len() < MAX_QUEUED {
             self.set_phase(key, Phase::Queued);
-            self.queued.push_back(Arc::clone(key));
+            self.queued.insert(position.min(self.queued.len()), Arc::clone(key));
         } else if let Some(busy) = self.remove(key) {
             self.rescan(busy.range, busy.floor);
         }
@@ -539,7 +563,7 @@ const COOLDOWN_MS: u64 = 250;
 /// The maximum number of queued entities, of suspects, and of cancelled tasks without a place.
 const MAX_QUEUED: usize = 4_096;
 /// How long a suspected message may keep the other suspects waiting.
-const MAX_ISOLATION_MS: u64 = 30_000;
+pub(crate) const MAX_ISOLATION_MS: u64 = 30_000;
 /// How long a host has to survive with its first shards before a suspected message runs.
 const FIRST_ISOLATION_DELAY_MS: u64 = 10_000;
 

@@ -13,6 +13,7 @@ use crate::service::entity::runtime::dispatch::task::Task;
 use crate::service::entity::runtime::stored::delivery::{Abandoned, Delivery, Role};
 use crate::service::entity::runtime::stored::dispatcher::Place;
 use crate::service::entity::runtime::turns::access::Access;
+use crate::service::entity::storage::agenda::MAX_ISOLATION_MS;
 use crate::service::entity::storage::allowances::Running;
 use crate::service::entity::storage::attempt::OnBegin;
 use crate::service::entity::storage::limit::Quota;
@@ -43,9 +44,11 @@ impl Limited {
     ) -> Self {
         let (id, cancel) = (row.id, CancellationToken::new());
         let reserved = quota.rate().map(|rate| rate.interval);
-        let running = Running { id, token, is_isolated, cancel: cancel.clone(), reserved };
         let Place { dispatcher, key } = &place;
-        dispatcher.allowances.lock().admit(key, running, dispatcher.clock.instant());
+        let now = dispatcher.clock.instant();
+        let isolated_until = is_isolated.then(|| now + Duration::from_millis(MAX_ISOLATION_MS));
+        let running = Running { id, token, isolated_until, cancel: cancel.clone(), reserved };
+        dispatcher.allowances.lock().admit(key, running, now);
         Self { id, cancel, place }
     }
 
@@ -91,6 +94,9 @@ impl Drop for Limited {
     fn drop(&mut self) {
         let Place { dispatcher, key } = &self.place;
         dispatcher.allowances.lock().end(key, self.id, dispatcher.clock.instant());
+        if self.cancel.is_cancelled() {
+            dispatcher.wake_for_cancellations(key);
+        }
     }
 }
 

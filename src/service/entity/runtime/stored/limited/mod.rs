@@ -31,7 +31,8 @@ use crate::store::pending::{DueRows, IMMEDIATE, PendingRow};
 struct Waiting {
     /// The IDs of the rows whose attempts were running when the others were read.
     running: Vec<u64>,
-    /// The other rows, or `None` while a cancelled attempt has yet to end.
+    cancellations: Vec<PendingRow>,
+    /// The other rows, or `None` if further cancellations are unread, and may name these rows.
     due: Option<DueRows>,
 }
 
@@ -47,7 +48,8 @@ enum Pause {
 }
 
 impl Task {
-    /// Starts as many attempts of a shared key as its limit allows.
+    /// Starts as many attempts of a shared key as its limit allows, and carries out one batch of
+    /// its cancellations.
     pub(super) async fn start_attempts(
         &mut self,
         dispatcher: &Arc<Dispatcher>,
@@ -55,58 +57,79 @@ impl Task {
         opened_at: Instant,
     ) {
         self.failed_commit = None;
-        let Ok(Waiting { mut running, due }) = self.read_waiting(dispatcher, &ticket).await else {
+        let Ok(mut waiting) = self.read_waiting(dispatcher, &ticket).await else { return };
+        let last_post = waiting.last_post();
+        // The attempts start before the search for cancelled tasks, while the read is recent.
+        let Ok(pause) = self.start_due(dispatcher, &ticket, &mut waiting, opened_at) else {
             return;
         };
-        let rows = due.iter().flat_map(|due| &due.rows).filter(|row| row.status.due == IMMEDIATE);
-        let first_post = rows.map(|row| row.id).chain(running.iter().copied()).min();
-        let last_post = first_post.filter(|_| due.is_some()).map_or(0, |id| id.saturating_sub(1));
-        let mut pause = Pause::Limit(Wait::Attempt);
-        if let Some(mut lineup) = due.map(Lineup::new) {
-            pause = loop {
-                let Some(row) = lineup.pop(dispatcher.clock.now()) else {
-                    break Pause::Drained(lineup.next_due());
-                };
-                let id = row.id;
-                match self.start_attempt(dispatcher, &ticket, row, opened_at) {
-                    Ok(None) => running.push(id),
-                    Ok(Some(pause)) => break pause,
-                    Err(Abandoned) => return,
-                }
-            };
+        match self.cancel_tasks(dispatcher, waiting.cancellations).await {
+            Ok(true) => dispatcher.wake_for_cancellations(ticket.key()),
+            Ok(false) => {}
+            Err(Abandoned) => return,
         }
-        let rest = pause.into_rest(dispatcher, ticket.key(), !running.is_empty());
+        let rest = pause.into_rest(dispatcher, ticket.key(), !waiting.running.is_empty());
         ticket.finish(last_post, rest);
     }
 
-    /// Reads the due rows that have no running attempt, after carrying out the cancellations.
+    /// Reads the cancellations, and the due rows that have no running attempt.
     async fn read_waiting(
         &mut self,
         dispatcher: &Arc<Dispatcher>,
         ticket: &Ticket,
     ) -> Result<Waiting, Abandoned> {
-        loop {
-            let running: Vec<_> = dispatcher
-                .allowances
-                .lock()
-                .running(ticket.key())
-                .iter()
-                .map(|attempt| attempt.id)
-                .collect();
-            let read = self.access.read_due(dispatcher, ticket.posts_after(), &running);
+        let key = ticket.key();
+        let running =
+            dispatcher.allowances.lock().running(key).iter().map(|attempt| attempt.id).collect();
+        let mut waiting = Waiting { running, cancellations: Vec::new(), due: None };
+        for _ in 0..MAX_READS {
+            let cancellations = waiting.cancellations.iter().map(|row| row.id);
+            let except = Vec::from_iter(cancellations.chain(waiting.running.iter().copied()));
+            let read = self.access.read_due(dispatcher, ticket.posts_after(), &except);
             let due = self.cancel.run_until_cancelled(read).await;
             let mut due = due.and_then(Result::ok).ok_or(Abandoned)?;
-            if due.rows.iter().all(|row| row.format != CANCEL_ONE) {
-                if dispatcher.clock.skew().is_some() {
-                    due.rows.retain(|row| row.status.due == IMMEDIATE);
-                }
-                return Ok(Waiting { running, due: Some(due) });
+            let (_, timed) =
+                due.rows.split_at(due.rows.partition_point(|row| row.status.due == IMMEDIATE));
+            // Cancellations that fill the list hide further cancellations, or due retries.
+            let hides_rows =
+                DueRows::is_full(timed) && timed.iter().any(|row| row.format == CANCEL_ONE);
+            let (cancellations, others): (Vec<_>, _) =
+                due.rows.into_iter().partition(|row| row.format == CANCEL_ONE);
+            waiting.cancellations.extend(cancellations);
+            due.rows = others;
+            if dispatcher.clock.skew().is_some() {
+                due.rows.retain(|row| row.status.due == IMMEDIATE);
             }
-            due.rows.retain(|row| row.format == CANCEL_ONE);
-            if !self.cancel_tasks(dispatcher, due.rows).await? {
-                return Ok(Waiting { running, due: None });
+            if !hides_rows {
+                waiting.due = Some(due);
+                break;
             }
         }
+        Ok(waiting)
+    }
+
+    /// Starts attempts for the due rows that no cancellation names, and adds them to `running`.
+    fn start_due(
+        &self,
+        dispatcher: &Arc<Dispatcher>,
+        ticket: &Ticket,
+        waiting: &mut Waiting,
+        opened_at: Instant,
+    ) -> Result<Pause, Abandoned> {
+        let Some(mut lineup) = waiting.due.take().map(Lineup::new) else {
+            return Ok(Pause::Limit(Wait::Attempt));
+        };
+        while let Some(row) = lineup.pop(dispatcher.clock.now()) {
+            if waiting.is_cancelled(&row) {
+                continue;
+            }
+            let id = row.id;
+            match self.start_attempt(dispatcher, ticket, row, opened_at)? {
+                None => waiting.running.push(id),
+                Some(pause) => return Ok(pause),
+            }
+        }
+        Ok(Pause::Drained(lineup.next_due()))
     }
 
     /// Starts an attempt for a row, or returns the reason why the row has to wait.
@@ -138,6 +161,20 @@ impl Task {
     }
 }
 
+impl Waiting {
+    /// Returns the ID up to which the key has no posts.
+    fn last_post(&self) -> u64 {
+        let Some(due) = &self.due else { return 0 };
+        let posts = due.rows.iter().filter(|row| row.status.due == IMMEDIATE).map(|row| row.id);
+        posts.chain(self.running.iter().copied()).min().map_or(0, |id| id.saturating_sub(1))
+    }
+
+    fn is_cancelled(&self, row: &PendingRow) -> bool {
+        let names_row = |other: &PendingRow| other.attributes.token == row.attributes.token;
+        row.format == TASK && self.cancellations.iter().any(names_row)
+    }
+}
+
 impl Pause {
     /// `has_attempts` states whether any attempt has run since the rows were read. Such an attempt
     /// may leave its row behind, and resumes the key when it ends.
@@ -154,8 +191,11 @@ impl Pause {
                 dispatcher.clock.now().saturating_add(wait_ms.unwrap_or(u64::MAX))
             }
         };
-        let is_isolating =
-            dispatcher.allowances.lock().running(key).iter().any(|attempt| attempt.is_isolated);
+        let now = dispatcher.clock.instant();
+        let is_isolating = dispatcher.allowances.lock().is_isolating(key, now);
         Rest::Limited(Hold { until, has_attempts, is_isolating })
     }
 }
+
+/// The maximum number of reads for one batch of cancellations. Each read adds up to 32.
+const MAX_READS: usize = 8;
