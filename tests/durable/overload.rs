@@ -66,6 +66,21 @@ async fn single_stall_sheds_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn single_stall_of_a_slow_handler_sheds_nothing() {
+    let site = Site::new(&[]).await;
+    for target in TARGETS {
+        for (work_ms, gap_ms) in [(500, 600), (200, 215)] {
+            let mut asks = JoinSet::new();
+            for index in 0..100 {
+                asks.spawn(site.ask(target, if index == 5 { 5_000 } else { work_ms }, TIMEOUT));
+                sleep(Duration::from_millis(gap_ms)).await;
+            }
+            assert_eq!(count(asks, End::Shed).await, 0, "{target:?} with {work_ms} ms of work");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn patient_batch_is_spared_beside_impatient_callers() {
     let site = Site::new(&[]).await;
     for target in TARGETS {

@@ -10,7 +10,8 @@
 //! ```
 //!
 //! The *period* is the longest timeout that was missed, and at least a second. The asks behind a
-//! single stall expire within that time, so a stall alone sheds nothing.
+//! single stall expire within that time. A slow handler may answer late for longer, so shedding
+//! also requires that the waiting time has not fallen over the period.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -39,6 +40,8 @@ pub(crate) enum Verdict {
 pub(super) struct Witness {
     phase: Arc<Mutex<Phase>>,
     deadline: Deadline,
+    /// The time that was left when the ask reached the front of the queue.
+    slack: Duration,
 }
 
 #[derive(Debug, Default)]
@@ -46,7 +49,8 @@ enum Phase {
     #[default]
     Calm,
     /// `balance` is the number of asks that have ended late, less the number of the other asks.
-    Watching { since: Instant, missed: Duration, balance: i64 },
+    /// `slacks` is the least [slack](Witness::slack) of the late asks in each half of the period.
+    Watching { since: Instant, missed: Duration, balance: i64, slacks: [Duration; 2] },
     /// `missed` is the longest timeout that an ask has missed.
     Shedding { refused_at: Instant, missed: Duration },
 }
@@ -75,9 +79,12 @@ impl Shedding {
         if verdict == Verdict::Run && phase.lock().try_shed(now, deadline.timeout) {
             return Verdict::Shed;
         }
-        ask.0
-            .witness
-            .get_or_insert_with(|| Box::new(Witness { phase: Arc::clone(phase), deadline }));
+        let slack = match verdict {
+            Verdict::Run => deadline.at.saturating_duration_since(now),
+            Verdict::Skip | Verdict::Shed => Duration::ZERO,
+        };
+        let witness = || Box::new(Witness { phase: Arc::clone(phase), deadline, slack });
+        ask.0.witness.get_or_insert_with(witness);
         verdict
     }
 
@@ -99,15 +106,19 @@ impl Phase {
         }
     }
 
-    fn record_late(&mut self, now: Instant, timeout: Duration) {
-        let restarted = Self::Watching { since: now, missed: timeout, balance: 1 };
+    fn record_late(&mut self, now: Instant, timeout: Duration, slack: Duration) {
+        let slacks = [slack, Duration::MAX];
+        let restarted = Self::Watching { since: now, missed: timeout, balance: 1, slacks };
         *self = match *self {
             Self::Calm => restarted,
-            Self::Watching { since, missed, balance } => {
+            Self::Watching { since, missed, balance, slacks: [mut earlier, mut later] } => {
                 let (missed, balance) = (missed.max(timeout), balance + 1);
+                let least =
+                    if now < since + period(missed) / 2 { &mut earlier } else { &mut later };
+                *least = slack.min(*least);
                 if now < since + period(missed) {
-                    Self::Watching { since, missed, balance }
-                } else if balance > 0 {
+                    Self::Watching { since, missed, balance, slacks: [earlier, later] }
+                } else if balance > 0 && later <= earlier {
                     Self::Shedding { refused_at: now, missed }
                 } else {
                     restarted
@@ -147,7 +158,7 @@ impl Drop for Witness {
         // The caller's timer has started earlier, and the reply has yet to travel.
         let transit = Duration::from_millis(1) + (timeout / 64).min(MAX_TRANSIT);
         if now + transit >= at {
-            self.phase.lock().record_late(now, timeout);
+            self.phase.lock().record_late(now, timeout, self.slack);
         } else {
             self.phase.lock().record_in_time(now);
         }
