@@ -33,6 +33,8 @@ pub struct TaskIds {
     core: Arc<Core>,
     /// The token of the stored message that is being handled.
     cause: Option<u128>,
+    /// The kind of the entity that starts the tasks.
+    sender_kind: Option<Arc<str>>,
 }
 
 debug_by!(TaskIds, |ids| cause: ids.cause);
@@ -41,7 +43,11 @@ impl Context {
     /// Returns the source of IDs for the tasks of this turn.
     #[must_use]
     pub fn task_ids(&self) -> TaskIds {
-        TaskIds { core: Arc::clone(self.core()), cause: self.stored().map(|cause| cause.token) }
+        TaskIds {
+            core: Arc::clone(self.core()),
+            cause: self.stored().map(|cause| cause.token),
+            sender_kind: self.entity().map(|sender| Arc::clone(&sender.kind)),
+        }
     }
 }
 
@@ -68,14 +74,17 @@ impl TaskIds {
 
     /// Like [`nth`](Self::nth), for [`Context::start_limited_task_encoded`].
     ///
-    /// While a host of the kind runs a release without limits, the ID is that of an unlimited task,
-    /// and the node reports `entity.limit_ignored`.
+    /// While a host of the task's or the sender's kind runs a release without limits, the ID is
+    /// that of an unlimited task, and the node reports `entity.limit_ignored`.
     #[must_use]
     pub fn nth_limited(&self, kind: &str, started: u64, limit: &Limit) -> TaskId {
         let task = self.nth(kind, started);
-        // Such a host would cancel all tasks of a shared key at once.
-        if let Some(host) = host_without_limits(&self.core, kind) {
-            let message = "tasks start without their limit until all of their hosts are upgraded";
+        // Such a host of the task would cancel all tasks of a shared key at once, and such a host
+        // of the sender would misread the ID.
+        let mut kinds = [kind].into_iter().chain(self.sender_kind.as_deref());
+        if let Some(host) = kinds.find_map(|kind| host_without_limits(&self.core, kind)) {
+            let message = "tasks start without their limit until their hosts and the hosts of \
+                their senders are upgraded";
             let detail = format!("{host} runs an earlier release");
             report(&self.core, kind, Code::EntityLimitIgnored, message, detail);
             return task;
