@@ -131,7 +131,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     }
 
     /// Sets how long a graceful stop waits for the running attempts of a kind of tasks. The host
-    /// starts no further attempts meanwhile.
+    /// starts no further attempts meanwhile. The setting has no effect on a kind of entities.
     ///
     /// The attempts that remain are dropped and run again on another host, which does not count as
     /// a failure. By default, and at most, a stop waits for half of its deadline.

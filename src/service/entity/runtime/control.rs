@@ -127,13 +127,14 @@ impl EntityRuntime {
         }
     }
 
-    /// Sets whether this host is leaving. With a `stop_timeout`, a leaving host starts no further
-    /// attempts, and cancels the running attempts after that time.
+    /// Sets whether this host is leaving. With a `stop_timeout`, a leaving host of tasks starts no
+    /// further attempts, and cancels the running attempts after that time.
     pub(crate) fn set_leaving(self: &Arc<Self>, is_leaving: bool) {
         self.observers.is_leaving.send_replace(is_leaving);
         let Some(dispatcher) = &self.dispatcher else { return };
         dispatcher.marks.set_leaving(is_leaving);
-        let Some((timeout, core)) = self.turns.stop_timeout.zip(self.core.upgrade()) else {
+        let timeout = self.turns.stop_timeout.filter(|_| self.turns.is_task);
+        let Some((timeout, core)) = timeout.zip(self.core.upgrade()) else {
             return;
         };
         if dispatcher.set_halted(is_leaving) && is_leaving {
