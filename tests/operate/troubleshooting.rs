@@ -168,7 +168,9 @@ async fn hot_key_is_named_by_explain_top_and_the_dashboard() {
     shop.nodes[1].entities_with("room", 0, stall).mailbox_capacity(12).start().unwrap();
     let key = "<b>lobby</b>";
     let room = shop.nodes[0].entity("room", key);
-    within(room.ask::<u32, u32>(&0, std::time::Duration::from_secs(60))).await.unwrap();
+    within("the first reply", room.ask::<u32, u32>(&0, std::time::Duration::from_secs(60)))
+        .await
+        .unwrap();
     for _ in 0..20 {
         room.tell(&1_u32).unwrap();
     }

@@ -79,8 +79,16 @@ pub(super) struct View {
     pub(super) local: Vec<ActorPath>,
     /// The actors that `members` omits, because their nodes are leaving or unreachable.
     pub(super) unavailable: Vec<Arc<GroupMember>>,
-    /// The actors of each node, and the reference through which they are reached together.
-    nodes: OnceLock<Vec<(Vec<Arc<GroupMember>>, Option<RemoteRef>)>>,
+    /// All actors by node, built at the first published message.
+    nodes: OnceLock<Vec<NodeMembers>>,
+}
+
+/// The actors of a group on one node.
+#[derive(Debug)]
+pub(super) struct NodeMembers {
+    pub(super) members: Vec<Arc<GroupMember>>,
+    /// The reference through which the actors are reached together.
+    pub(super) node: Option<RemoteRef>,
 }
 
 /// How a buffered tell to an ordinary group chooses its member.
@@ -220,17 +228,16 @@ impl View {
     pub(super) fn by_node(
         &self,
         resolve: impl Fn(&Address) -> Option<RemoteRef>,
-    ) -> impl Iterator<Item = (&[Arc<GroupMember>], Option<&RemoteRef>)> {
-        let nodes = self.nodes.get_or_init(|| {
+    ) -> &[NodeMembers] {
+        self.nodes.get_or_init(|| {
             let all = Vec::from_iter(self.members.iter().chain(&self.unavailable).cloned());
             let nodes = all.chunk_by(|one, other| one.path.address() == other.path.address());
             let nodes = nodes.map(|members| {
                 let address = members.first().and_then(|member| member.path.address());
-                (members.to_vec(), address.and_then(&resolve))
+                NodeMembers { members: members.to_vec(), node: address.and_then(&resolve) }
             });
             nodes.collect()
-        });
-        nodes.iter().map(|(members, node)| (&members[..], node.as_ref()))
+        })
     }
 
     /// Returns the index of the least loaded member among the few that start at the round-robin

@@ -18,13 +18,16 @@ fn limits_hold_through_crashes_and_moves() {
         let faults = groups[usize::try_from(seed % 3).unwrap()];
         let simulation = Simulation::new(3, start).hosts(1..=4).faults(faults);
         let simulation = simulation.settle_timeout(30 * MINUTE).time_limit(60 * MINUTE);
-        simulation.run(seed..seed + 1, async |world| {
+        let test = async |world: World| {
             let cancelled = work(&world).await;
             world.settle().await;
             check_outcomes(&world, &cancelled).await?;
             check_idle_tenant(&world).await?;
             world.shared::<Provider>().check_limits()
-        });
+        };
+        if let Some(failure) = simulation.failures([seed], test).next() {
+            panic!("{failure}");
+        }
     }
 }
 

@@ -22,7 +22,7 @@ fn subscribers_learn_of_every_loss() {
         let simulation = Simulation::new(3, start).hosts(1..=4).faults(faults);
         let simulation =
             simulation.configure(|builder, _| Ok(builder.allow_subscribers(Peers::Any)));
-        simulation.run(seed..seed + 1, async |world| {
+        let test = async |world: World| {
             let truth = world.shared::<Truth>();
             world.spawn(follow(world.client().clone(), world.clone()));
             let counting = async {
@@ -50,7 +50,10 @@ fn subscribers_learn_of_every_loss() {
             sleep(10 * SECOND).await;
             check_views(&world).await?;
             if truth.gaps() == gaps { Ok(()) } else { Err("a gap without a fault".into()) }
-        });
+        };
+        if let Some(failure) = simulation.failures([seed], test).next() {
+            panic!("{failure}");
+        }
     }
 }
 
@@ -157,7 +160,7 @@ struct Truth {
     /// The last number of each publisher.
     published: Mutex<Vec<u32>>,
     /// The host and the view of each subscriber. The index is its label.
-    views: Mutex<Vec<(Option<usize>, Arc<Mutex<View>>)>>,
+    views: Mutex<Vec<(Option<usize>, SharedView)>>,
     is_quiet: AtomicBool,
 }
 
@@ -174,6 +177,8 @@ impl Truth {
         self.views.lock().iter().map(|(_, view)| view.lock().gaps).sum()
     }
 }
+
+type SharedView = Arc<Mutex<View>>;
 
 #[derive(Debug, Default)]
 struct View {

@@ -22,7 +22,7 @@ use crate::node::{RemoteRef, TellError};
 use crate::path::ActorPath;
 use crate::service::first_contact::FirstContact;
 use crate::service::group::Group;
-use crate::service::group::topic::GroupMember;
+use crate::service::group::topic::{GroupMember, NodeMembers};
 
 /// The messages of a node with seeds that does not know its cluster's actors yet.
 #[derive(Default)]
@@ -114,10 +114,12 @@ pub(super) fn send(
             report(group, formats, count, reason_for(&error), &error.to_string());
         }
     };
-    for (members, node) in
-        view.by_node(|address| RemoteRef::to_service(&group.core, PUBLISHED_PATH, address))
-    {
-        match node.filter(|node| node.peer().negotiation.lists::<ForActors>() == Some(true)) {
+    let resolve = |address: &_| RemoteRef::to_service(&group.core, PUBLISHED_PATH, address);
+    for NodeMembers { members, node } in view.by_node(resolve) {
+        match node
+            .as_ref()
+            .filter(|node| node.peer().negotiation.lists::<ForActors>() == Some(true))
+        {
             Some(node) => check(members.len(), node.tell(&copy)),
             None => {
                 let tell_member = |member: &Arc<GroupMember>| group.actor(member).and_then(tell);

@@ -69,7 +69,6 @@ impl NodeBuilder {
     /// and to publish to their subscribers. By default, only members can.
     ///
     /// Give all members the same value, because a client uses any member.
-    #[must_use]
     pub fn allow_subscribers(self, clients: Peers) -> Self {
         self.before_opening(|node| {
             if let Some(groups) = node.core().slots.get::<Groups>() {
