@@ -33,7 +33,8 @@ pub(super) struct Round {
 /// Any reply but `Accepted` ends the session.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum RoundReply {
-    /// `refused` has the indexes of the changes for which a relay has no room. None of them is late.
+    /// `refused` has the indexes of the changes for which a relay has no room. None of them is
+    /// late.
     Accepted {
         refused: Vec<usize>,
     },

@@ -190,8 +190,9 @@ impl Sessions {
 }
 
 impl Session {
-    /// Applies changes within `limit` bytes, and returns the indexes of the refused changes. Returns
-    /// `None` if a change is invalid, or if a subscriber may already rely on a refused change.
+    /// Applies changes within `limit` bytes, and returns the indexes of the refused changes.
+    /// Returns `None` if a change is invalid, or if a subscriber may already rely on a refused
+    /// change.
     fn apply_all(
         &mut self,
         table: &mut Table,
