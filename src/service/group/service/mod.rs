@@ -404,6 +404,7 @@ mod tests {
     use super::*;
     use crate::Node;
     use crate::node::Context;
+    use crate::node::losses::PUBLISHED_PATH;
     use crate::transport::InProcessNetwork;
 
     #[tokio::test(start_paused = true)]
@@ -422,5 +423,22 @@ mod tests {
         let unused = Arc::downgrade(&views()[0]);
         tokio::time::sleep(3 * TICK_INTERVAL).await;
         assert_eq!(unused.strong_count(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn published_message_with_an_oversized_name_leaves_nothing_behind() {
+        let builder = Node::builder("Shop").transport(InProcessNetwork::new());
+        let node = builder.listen("mem://shop:1").start().await.unwrap();
+        let service = node.resolve(PUBLISHED_PATH).unwrap();
+        let service = service.sent_by(service.path());
+        for length in [MAX_NAME_BYTES, MAX_NAME_BYTES + 1] {
+            let copy = ("n".repeat(length), None::<String>, vec!["a:b"], vec![0_u8; 4]);
+            let payload = bincode::serde::encode_to_vec(copy, bincode::config::standard()).unwrap();
+            service.tell_encoded("bincode:tellwire.v1.Published", &payload).unwrap();
+        }
+        tokio::time::sleep(TICK_INTERVAL / 10).await;
+        let groups: Arc<Groups> = node.core().slots.get().unwrap();
+        let lengths = Vec::from_iter(groups.topics.lock().keys().map(|name| name.len()));
+        assert_eq!(lengths, [MAX_NAME_BYTES]);
     }
 }
