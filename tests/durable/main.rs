@@ -39,6 +39,7 @@ mod postgres;
 mod posts;
 #[expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 mod protocols;
+mod publishing;
 mod recorder;
 #[expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 mod recovery;

@@ -3,13 +3,10 @@
 
 mod limits;
 
-use std::future::IntoFuture;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use futures_util::FutureExt;
-use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tellwire::event::Reason;
 use tellwire::group::{Group, PublishError, Published, SubscribeError, Subscription};
@@ -26,9 +23,7 @@ use crate::common::{LONG, collector};
 async fn each_subscriber_and_actor_gets_each_message_for_one_copy_on_the_link() {
     let site = Site::default();
     let [publisher, gateway] = site.members(&[]).await;
-    let room = gateway.group("room");
-    let feeds = (0..2_000).map(|_| room.subscribe::<String>().into_future());
-    let feeds = try_join_all(feeds).await.unwrap();
+    let feeds = subscribe_often::<String>(&gateway.group("room"), 2_000).await;
     let text = "x".repeat(1_024);
     let publish = async || {
         sleep(10 * SECOND).await;
@@ -415,6 +410,14 @@ fn count_in_actors(node: &Node, actors: usize) -> Arc<[AtomicU32]> {
     counts
 }
 
+async fn subscribe_often<M: RemoteMessage>(group: &Group, count: usize) -> Vec<Subscription<M>> {
+    let mut feeds = Vec::new();
+    for _ in 0..count {
+        feeds.push(group.subscribe().await.unwrap());
+    }
+    feeds
+}
+
 async fn subscribe_to_everything(node: &Node) -> (Vec<Subscription<u32>>, SubscribeError) {
     let mut feeds = Vec::new();
     loop {
@@ -428,7 +431,11 @@ async fn subscribe_to_everything(node: &Node) -> (Vec<Subscription<u32>>, Subscr
 /// Returns the items that arrive within 10 ms.
 async fn drain<M>(feed: &mut Subscription<M>) -> Vec<Published<M>> {
     sleep(SECOND / 100).await;
-    std::iter::from_fn(|| tokio::task::unconstrained(feed.next()).now_or_never()?).collect()
+    let mut items = Vec::new();
+    while let Ok(Some(item)) = timeout(SECOND / 1_000, feed.next()).await {
+        items.push(item);
+    }
+    items
 }
 
 const SECOND: Duration = Duration::from_secs(1);

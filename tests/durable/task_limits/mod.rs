@@ -209,6 +209,26 @@ async fn stop_waits_for_running_attempts_as_long_as_the_kind_says() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn stop_timeout_does_not_interrupt_an_ordinary_entity() {
+    let network = Network::builder(1).seeds([0]).invariants(Vec::new()).start().await.unwrap();
+    network.members().all_up(1).await;
+    let node = network.node(0).unwrap();
+    let slow = async |_: &mut u32, seconds: u32, cx: &mut Context| {
+        sleep(seconds * SECOND).await;
+        cx.reply(&seconds)
+    };
+    let kind = node.entities_with("slow", 0, slow).persist_in(&Store::in_memory());
+    kind.stop_timeout(Duration::ZERO).start().unwrap();
+    let entity = node.entity("slow", "a");
+    assert_eq!(entity.ask(&0_u32, 60 * SECOND).await, Ok(0_u32));
+    let stop = async {
+        sleep(SECOND).await;
+        node.shutdown(60 * SECOND).await
+    };
+    assert_eq!(tokio::join!(entity.ask(&5_u32, 60 * SECOND), stop).0, Ok(5_u32));
+}
+
+#[tokio::test(start_paused = true)]
 async fn host_reports_tasks_that_lack_its_limit() {
     let (site, _network) = Site::in_virtual_time(256).await;
     site.start("a", 1, &Job::new(Step::Succeed)).await;

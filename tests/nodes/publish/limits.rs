@@ -5,16 +5,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
 use tellwire::Node;
 use tellwire::event::Reason;
 use tellwire::group::{Group, PublishError, Published, SubscribeError, Subscription};
 use tellwire::membership::Phase;
 use tellwire::node::Peers;
 use tellwire::testkit::Network;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{SECOND, Site, drain};
+use super::{SECOND, Site, drain, subscribe_often};
 use crate::common::LONG;
 
 #[tokio::test(start_paused = true)]
@@ -23,8 +23,7 @@ async fn one_stalled_subscriber_in_a_large_group_costs_the_others_nothing() {
     let [node] = site.members(&[("publish.max_queued_bytes", "1MiB")]).await;
     let room = node.group("room");
     let _stalled = room.subscribe::<u32>().await.unwrap();
-    let feeds = (0..200).map(|_| room.subscribe::<u32>().into_future());
-    let mut feeds = try_join_all(feeds).await.unwrap();
+    let mut feeds = subscribe_often::<u32>(&room, 200).await;
     for number in 0..700_u32 {
         room.publish(&number).unwrap();
         for feed in &mut feeds {
@@ -222,15 +221,15 @@ async fn concurrent_subscriptions_cost_linear_work() {
         let site = Site::default();
         let [_other, node] = site.members(&[]).await;
         let polls = Arc::new(AtomicU64::new(0));
-        let tasks = Vec::from_iter((0..count).map(|number| {
+        let tasks = JoinSet::from_iter((0..count).map(|number| {
             let subscribe = node.group(&format!("{number:0>100}")).subscribe::<u32>();
             let (mut future, polls) = (subscribe.into_future(), Arc::clone(&polls));
-            tokio::spawn(poll_fn(move |cx| {
+            poll_fn(move |cx| {
                 polls.fetch_add(1, Ordering::Relaxed);
                 future.as_mut().poll(cx)
-            }))
+            })
         }));
-        let _feeds = try_join_all(tasks).await.unwrap();
+        assert!(tasks.join_all().await.iter().all(Result::is_ok));
         costs.push(polls.load(Ordering::Relaxed));
     }
     assert!(costs[1] < 20 * costs[0], "polls: {costs:?}");

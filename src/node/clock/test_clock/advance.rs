@@ -26,6 +26,7 @@ pub(crate) type TaskName = (Arc<str>, Arc<str>);
 
 /// The tasks that do not start or end at the due times of their rows.
 #[derive(Default)]
+#[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have tasks"))]
 pub(crate) struct Delays {
     pub(crate) hanging: BTreeSet<TaskName>,
     /// The keys that wait for their rates, each with the end of its wait in Unix milliseconds.

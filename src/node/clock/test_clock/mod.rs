@@ -9,8 +9,10 @@ use std::time::{Duration, Instant, SystemTime};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+#[cfg(feature = "entities")]
+pub(crate) use self::advance::Delays;
 pub use self::advance::Overdue;
-pub(crate) use self::advance::{Delays, TaskName, Timetable};
+pub(crate) use self::advance::{TaskName, Timetable};
 use super::now;
 
 /// A wall clock for tests, which can be set, stepped, advanced and made to drift.
