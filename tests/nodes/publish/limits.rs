@@ -282,6 +282,35 @@ fn logger_of_a_client_may_publish() {
     });
 }
 
+#[tokio::test(start_paused = true)]
+async fn client_that_no_member_accepts_any_more_keeps_getting_gaps() {
+    let site = Site { clients: Some(Peers::Any), ..Site::default() };
+    let [member] = site.members(&[]).await;
+    let web = site.client(&[]).await;
+    let mut feed = web.group("room").subscribe::<u32>().await.unwrap();
+    member.shutdown(LONG).await;
+    let site = Site { clients: None, ..site };
+    let [_strict] = site.members(&[]).await;
+    for _ in 0..3 {
+        assert_eq!(timeout(30 * SECOND, feed.next()).await, Ok(Some(Published::Gap)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_whose_subscriptions_are_refused_keeps_getting_gaps() {
+    let site = Site::default();
+    let [_small] = site.members(&[("publish.max_subscription_bytes", "16KiB")]).await;
+    let node = site.builder(&[]).listen("mem://large:1").start().await.unwrap();
+    node.cluster().when_up().await.unwrap();
+    let mut feeds = Vec::new();
+    for number in 0..100 {
+        feeds.push(node.group(&format!("room/{number}")).subscribe::<u32>().await.unwrap());
+    }
+    for _ in 0..3 {
+        assert_eq!(timeout(30 * SECOND, feeds[0].next()).await, Ok(Some(Published::Gap)));
+    }
+}
+
 /// Runs a test on its own thread, which a deadlock blocks for good.
 fn finishes(test: impl AsyncFnOnce() + Send + 'static) {
     let (done, is_done) = std::sync::mpsc::channel();

@@ -10,6 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use super::error::SubscribeError;
 use super::hub::Hub;
+use super::outage::Outage;
 use super::pdu::{Interest, SERVICE_PATH, Subject};
 use super::queue::Wakers;
 use super::rounds::{MAX_RETRY_DELAY, MIN_RETRY_DELAY, Rounds};
@@ -179,9 +180,11 @@ impl Hub {
     async fn follow(&self, core: &Arc<Core>, upstream: &Upstream, address: &Address) {
         let mut rng = fastrand::Rng::with_seed(core.entropy.next_u64());
         let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
+        let mut outage = Outage::default();
         let is_idle = || self.table.read().is_idle();
         loop {
             while is_idle() {
+                outage = Outage::default();
                 upstream.inflow.lock().has_received = false;
                 upstream.requests.lock().failure = None;
                 upstream.wake.notified().await;
@@ -190,13 +193,19 @@ impl Hub {
                 let member = RemoteRef::to_service(core, SERVICE_PATH, address);
                 let member = member.ok_or_else(|| SubscribeError::unreached("no transport"))?;
                 let mut rounds = Rounds::open(self, upstream, &member).await?;
-                backoff.reset();
-                rounds.run(|is_due| is_due && is_idle()).await
+                let ended = rounds.run(|is_due| is_due && is_idle()).await;
+                // A session that is refused halfway through its interests does not end an outage.
+                if ended != Err(SubscribeError::TooMany) {
+                    backoff.reset();
+                    outage = Outage::default();
+                }
+                ended
             };
             let Err(error) = session.await else { continue };
             tracing::debug!(member = %address, %error, "subscriptions at a member were interrupted");
-            if error == SubscribeError::TooMany && core.log.admit_once("subscriptions").is_some() {
-                tracing::warn!(member = %address, %error, "member refuses this node's subscriptions");
+            // A member of an earlier release publishes nothing.
+            if error != SubscribeError::Unsupported {
+                outage.record(self, core, Some(address), &error);
             }
             upstream.requests.lock().fail(error);
             self.progress.notify_all();

@@ -20,6 +20,7 @@ mod hub;
 mod item;
 mod labels;
 mod members;
+mod outage;
 mod pdu;
 mod presence;
 mod progress;

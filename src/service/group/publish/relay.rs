@@ -8,6 +8,7 @@ use tokio::time::{sleep, timeout};
 use super::error::{PublishError, SubscribeError};
 use super::hub::Hub;
 use super::item::Messages;
+use super::outage::Outage;
 use super::pdu::SERVICE_PATH;
 use super::rounds::{MAX_RETRY_DELAY, MIN_RETRY_DELAY, Rounds};
 use super::uplink::{Uplink, UplinkSender};
@@ -76,6 +77,7 @@ impl Hub {
         let mut rng = fastrand::Rng::with_seed(core.entropy.next_u64());
         let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
         let mut failing_since = now();
+        let mut outage = Outage::default();
         loop {
             drop(timeout(MAX_RETRY_DELAY, relay.replica.wait_for_sync()).await);
             let candidates = relay.candidates(&mut rng);
@@ -83,10 +85,12 @@ impl Hub {
                 Ok(()) => {
                     backoff.reset();
                     failing_since = now();
+                    outage = Outage::default();
                 }
                 Err(error) => {
                     relay.upstream.requests.lock().fail(error.clone());
                     self.progress.notify_all();
+                    outage.record(self, core, None, &error);
                     if error.refusal().is_some() {
                         uplink.discard(core, Reason::NotAccepted, &error.to_string());
                     } else if now() - failing_since >= core.settings.association.give_up_after {
