@@ -9,6 +9,7 @@
 mod application;
 mod billing;
 mod calendar;
+mod campaigns;
 mod ledger;
 mod limits;
 mod logs;
