@@ -11,33 +11,39 @@
 //! A composite whose parts all prefer bincode is plain bincode. Any other composite is
 //! [framed](super::framed), except for peers of earlier releases, which decode only bincode.
 
+mod codecs;
 mod container;
+mod decodable;
 mod name;
+mod parts;
+mod stored;
 #[cfg(test)]
 mod tests;
 
-use std::any::{Any, TypeId, type_name};
-use std::collections::BTreeMap;
+use std::any::type_name;
 use std::fmt;
 use std::marker::PhantomData;
 use std::slice;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::Arc;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use self::codecs::{Framed, Version, decode_version};
+#[cfg(feature = "json")]
+use self::codecs::{JsonVersion, decode_json_version};
 use self::container::{Codecs, Container, Part};
+use self::decodable::{DecodableVersion, decodable_part_versions, version_cache};
 pub use self::name::{MADE, spelled};
 use self::name::{NAME_BYTES, Name, composite_name, name_as_str};
-use super::bincode::{ReadError, Values};
-use super::encoding::{Accepts, WriteChecked};
+use self::parts::{is_accepted, is_preferred_accepted, manifest, sendable_versions, write};
+pub use self::stored::{decode_stored, encode_stored};
+use super::encoding::Accepts;
 use super::format::{Descriptor, Parts};
 use super::framed::{FRAMED, Reader, Writer};
 #[cfg(feature = "json")]
 use super::json::{self, CompositeJson};
-use super::layout::{Check, Traceable, Traced};
-use super::macros::Linked;
-use super::part::Write;
+use super::layout::Check;
 use super::shape::Shape;
 use super::wildcard::FRAMED_PARTS;
 use super::{
@@ -294,44 +300,6 @@ impl<M: RemoteMessage> MadeOf<M> {
     }
 }
 
-/// Encodes a value that outlives this process or this build, and returns the name of the codec.
-///
-/// The result differs from that of [`encode`](super::encode) only for a composite, whose parts get
-/// their own codecs. Earlier releases can read a composite in JSON, but not a framed composite, so
-/// `may_frame` is asked first.
-///
-/// # Errors
-/// Returns the same errors as [`encode_checked`](super::encode_checked).
-#[doc(hidden)]
-pub fn encode_stored<M: RemoteMessage>(
-    message: &M,
-    out: &mut Vec<u8>,
-    may_frame: impl FnOnce() -> bool,
-) -> Result<&'static str, CodecError> {
-    let own = |out| super::encode_own(message, out).map(|()| M::Codec::NAME);
-    let Some(composite) = M::MADE.filter(MadeOf::is_framed) else {
-        return own(out);
-    };
-    #[cfg(feature = "json")]
-    let fits_json = || catch_panic(|| Ok((composite.fits_json)(message))) == Ok(true);
-    #[cfg(not(feature = "json"))]
-    let fits_json = || false;
-    let in_json = composite.in_json.filter(|_| composite.codecs == Codecs::Json && fits_json());
-    let encoding = in_json.or_else(|| M::ENCODINGS.first()?.first().filter(|_| may_frame()));
-    let Some(encoding) = encoding else { return own(out) };
-    super::encode_checked(encoding, message, out).map(|()| encoding.codec())
-}
-
-/// Decodes a value that this build has encoded with [`encode_stored`], in `codec`.
-/// Returns `None` if the value cannot be decoded.
-#[doc(hidden)]
-pub fn decode_stored<M: RemoteMessage>(codec: &str, bytes: &[u8]) -> Option<M> {
-    if codec == M::Codec::NAME {
-        return catch_panic(|| M::Codec::decode(bytes)).ok();
-    }
-    decode(&format!("{codec}:{}", M::MANIFEST), bytes)?.ok()
-}
-
 impl<M: 'static> fmt::Debug for MadeOf<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "MadeOf({})", type_name::<M>())
@@ -362,82 +330,6 @@ fn decode_named<M: Composite>(wire_name: &str, bytes: &[u8]) -> Option<Result<M,
     Some(decoded.map_err(|fault| CodecError { manifest: &version.name, codec, fault }))
 }
 
-/// A decodable version of a message: the manifest and the decoder.
-struct DecodableVersion<M> {
-    name: Arc<str>,
-    shape: Arc<Shape>,
-    /// The decoder for bincode.
-    read: Arc<ReadPart<M>>,
-}
-
-type ReadPart<M> = dyn Fn(&mut Values<'_>) -> Result<M, ReadError> + Send + Sync;
-
-impl<M> DecodableVersion<M> {
-    fn new(
-        kind: &str,
-        parts: &[&str],
-        shape: Shape,
-        read: impl Fn(&mut Values<'_>) -> Result<M, ReadError> + Send + Sync + 'static,
-    ) -> Self {
-        let name = name_as_str(&composite_name(kind, parts)).into();
-        Self { name, shape: Arc::new(shape), read: Arc::new(read) }
-    }
-
-    fn plain(manifest: &'static str, read: Arc<ReadPart<M>>) -> Self {
-        Self { name: manifest.into(), shape: Arc::new(Shape::Plain(manifest)), read }
-    }
-}
-
-impl<M> Clone for DecodableVersion<M> {
-    fn clone(&self) -> Self {
-        let Self { name, shape, read } = self;
-        Self { name: Arc::clone(name), shape: Arc::clone(shape), read: Arc::clone(read) }
-    }
-}
-
-/// Returns the versions from which a part can be decoded, starting with the part's current version.
-fn decodable_part_versions<T: RemoteMessage + DeserializeOwned>() -> Vec<DecodableVersion<T>> {
-    if let Some(composite) = T::MADE {
-        return (composite.decodable_versions)();
-    }
-    let mut versions = vec![DecodableVersion::plain(T::MANIFEST, Arc::new(|values| values.read()))];
-    for entry in inventory::iter::<Linked>().flat_map(|table| (table.0)()) {
-        let is_new = versions.iter().all(|version| *version.name != *entry.manifest());
-        if is_new && entry.decodes::<T>() {
-            // A version without an encoding as a bincode part can still be framed.
-            let read = entry.part().unwrap_or(|_| Err(ReadError));
-            versions.push(DecodableVersion::plain(entry.manifest(), Arc::new(read)));
-        }
-    }
-    versions
-}
-
-/// The decodable versions and codec entries of a composite type, computed once per process.
-struct VersionCache<M: 'static> {
-    versions: Vec<DecodableVersion<M>>,
-    entries: OnceLock<Vec<CodecEntry>>,
-}
-
-fn version_cache<M: Composite>() -> Option<&'static VersionCache<M>> {
-    static CACHES: RwLock<BTreeMap<TypeId, &'static (dyn Any + Send + Sync)>> =
-        RwLock::new(BTreeMap::new());
-    let type_id = TypeId::of::<M>();
-    let found = CACHES.read().unwrap_or_else(PoisonError::into_inner).get(&type_id).copied();
-    let cache = found.unwrap_or_else(|| {
-        let cache = Box::new(VersionCache::<M> {
-            versions: M::decodable_versions(),
-            entries: OnceLock::new(),
-        });
-        for version in &cache.versions {
-            version.shape.publish(&version.name);
-        }
-        // The leak is bounded, because there is a single value per composite type in the program.
-        let mut caches = CACHES.write().unwrap_or_else(PoisonError::into_inner);
-        *caches.entry(type_id).or_insert_with(|| Box::leak(cache))
-    });
-    cache.downcast_ref()
-}
-
 /// Returns the codec entry with which an actor decodes a composite with this wire name.
 fn entry<M: Composite>(wire_name: &str) -> Option<&'static CodecEntry> {
     let cache = version_cache::<M>()?;
@@ -453,101 +345,6 @@ fn entry<M: Composite>(wire_name: &str) -> Option<&'static CodecEntry> {
     });
     let name = wire_name.split_once(':')?;
     entries.iter().find(|entry| entry.key() == name)
-}
-
-/// The codec for a single version of a composite. `AT` indexes the sendable versions when encoding,
-/// and the decodable versions when decoding.
-struct Version<const AT: usize>;
-
-impl<M: Composite, const AT: usize> Codec<M> for Version<AT> {
-    const NAME: &'static str = <Bincode as Codec<M>>::NAME;
-
-    fn encode(message: &M, out: &mut Vec<u8>) -> Result<(), CodecFault> {
-        encode(message, AT, out, None)
-    }
-
-    fn encode_with_check(
-        message: &M,
-        out: &mut Vec<u8>,
-        _: Option<&Traced>,
-        check: Check,
-    ) -> Result<(), CodecFault> {
-        encode(message, AT, out, Some(check))
-    }
-
-    fn decode(bytes: &[u8]) -> Result<M, CodecFault> {
-        decode_version(AT, bytes)
-    }
-}
-
-fn encode<M: Composite>(
-    message: &M,
-    index: usize,
-    out: &mut Vec<u8>,
-    check: Option<Check>,
-) -> Result<(), CodecFault> {
-    let start = out.len();
-    message.write(part_versions(index, M::PART_VERSIONS), out, check)?;
-    let limit = Bincode::MAX_BYTES;
-    if out.len() - start > limit { Err(CodecFault::TooLarge { limit }) } else { Ok(()) }
-}
-
-fn decode_version<M: Composite>(index: usize, bytes: &[u8]) -> Result<M, CodecFault> {
-    Values::decode(bytes, &*version::<M>(index)?.read)
-}
-
-fn version<M: Composite>(index: usize) -> Result<&'static DecodableVersion<M>, CodecFault> {
-    let version = version_cache::<M>().and_then(|cache| cache.versions.get(index));
-    version.ok_or_else(|| CodecFault::decode("unknown version of the composite message"))
-}
-
-/// The framed codec. `AT` indexes the sendable versions, and the decoder reads all versions.
-struct Framed<const AT: usize>;
-
-impl<M: Composite, const AT: usize> Codec<M> for Framed<AT> {
-    const NAME: &'static str = FRAMED;
-
-    fn encode(message: &M, out: &mut Vec<u8>) -> Result<(), CodecFault> {
-        message.write_framed(part_versions(AT, M::PART_VERSIONS), &mut Writer::new(out))
-    }
-
-    fn encode_with_check(
-        message: &M,
-        out: &mut Vec<u8>,
-        _: Option<&Traced>,
-        check: Check,
-    ) -> Result<(), CodecFault> {
-        message.write_framed(part_versions(AT, M::PART_VERSIONS), &mut Writer::checking(out, check))
-    }
-
-    fn decode(bytes: &[u8]) -> Result<M, CodecFault> {
-        Reader::decode(bytes, M::read_framed)
-    }
-}
-
-/// The decoder for the JSON of the decodable version at index `AT`.
-#[cfg(feature = "json")]
-struct JsonVersion<const AT: usize>;
-
-#[cfg(feature = "json")]
-impl<M: Composite, const AT: usize> Codec<M> for JsonVersion<AT> {
-    const NAME: &'static str = json::NAME;
-
-    fn encode(_: &M, _: &mut Vec<u8>) -> Result<(), CodecFault> {
-        Err(CodecFault::encode("older versions are not encoded in JSON"))
-    }
-
-    fn decode(bytes: &[u8]) -> Result<M, CodecFault> {
-        decode_json_version(AT, bytes)
-    }
-}
-
-#[cfg(feature = "json")]
-fn decode_json_version<M: Composite>(index: usize, bytes: &[u8]) -> Result<M, CodecFault> {
-    if index == 0 {
-        return json::decode(bytes);
-    }
-    Framed::<0>::decode(&json::to_framed(&version::<M>(index)?.shape, bytes)?)
 }
 
 /// The constants of the composite version at index `AT` among the sendable versions.
@@ -618,75 +415,6 @@ const fn encodings<M: Composite>() -> &'static [&'static [Encoding<M>]] {
         1 => AllVersions::<M>::SINGLE_VERSION,
         count => AllVersions::<M>::ALL.split_at(count).0,
     }
-}
-
-/// Returns the number of versions in which a type can be sent as a part.
-const fn sendable_versions<T: RemoteMessage>() -> usize {
-    let mut count = 1;
-    while count < T::ENCODINGS.len() && part_encoder(T::ENCODINGS[count]).is_some() {
-        count += 1;
-    }
-    count
-}
-
-/// Returns the first part encoder among the codecs of a version.
-const fn part_encoder<T: 'static>(mut encodings: &[Encoding<T>]) -> Option<Write<T>> {
-    while let Some((encoding, others)) = encodings.split_first() {
-        if encoding.part().is_some() {
-            return encoding.part();
-        }
-        encodings = others;
-    }
-    None
-}
-
-/// Appends parts in bincode, one after the other.
-fn write<T: Part>(
-    parts: &[T],
-    version: usize,
-    out: &mut Vec<u8>,
-    check: Option<Check>,
-) -> Result<(), CodecFault> {
-    if let Some((check, (write, traced))) = check.and_then(|it| Some((it, checked::<T>(version)?)))
-    {
-        for (index, part) in parts.iter().enumerate() {
-            write(part, out, traced, check.for_part(index + 1 == parts.len()))?;
-        }
-        return Ok(());
-    }
-    let write = match T::ENCODINGS.get(version).and_then(|encodings| part_encoder(encodings)) {
-        Some(write) if version > 0 => write,
-        _ => Bincode::encode,
-    };
-    parts.iter().try_for_each(|part| write(part, out))
-}
-
-/// Returns the checked writer and the layout for a version of a part in bincode.
-fn checked<T: Part>(version: usize) -> Option<(WriteChecked<T>, Option<&'static Traced>)> {
-    let mut encodings = T::ENCODINGS.get(version)?.iter();
-    if let Some(encoding) = encodings.find(|encoding| encoding.codec() == BINCODE) {
-        return Some((encoding.checked?, encoding.descriptor().traced()));
-    }
-    // A part that has only other codecs is still written in bincode for earlier releases.
-    if const { cfg!(panic = "unwind") && Codecs::of::<T>().is_framed() } {
-        let write: WriteChecked<T> = Bincode::encode_with_check;
-        return (version == 0).then(|| (write, Traceable::of::<T>().trace()));
-    }
-    None
-}
-
-fn is_accepted<T: RemoteMessage>(version: usize, accepts: Accepts<'_>) -> bool {
-    let encodings = T::ENCODINGS.get(version).copied().unwrap_or_default();
-    encodings.iter().any(|encoding| encoding.is_accepted(accepts))
-}
-
-fn is_preferred_accepted<T: RemoteMessage>(version: usize, accepts: Accepts<'_>) -> bool {
-    let preferred = T::ENCODINGS.get(version).and_then(|encodings| encodings.first());
-    preferred.is_some_and(|encoding| encoding.is_accepted(accepts))
-}
-
-const fn manifest<T: RemoteMessage>(version: usize) -> &'static str {
-    if version == 0 { T::MANIFEST } else { T::ENCODINGS[version][0].manifest() }
 }
 
 /// Returns the number of versions of a composite, given the version counts of its parts.
