@@ -13,7 +13,8 @@ use std::collections::VecDeque;
 
 use super::held::{HeldItem, HeldTells, Released};
 use super::lanes::Lanes;
-use super::message::{Message, QueuedTellHeader};
+use super::message::Message;
+use super::queued::QueuedTellHeader;
 use super::{OfferError, QUANTUM};
 use crate::association::control::{Grant, Standing};
 use crate::lane::Lane;

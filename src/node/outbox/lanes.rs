@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use super::bulk::{BulkLane, Piece};
 use super::flow::FlowControl;
-use super::message::{Message, NameTable};
+use super::message::Message;
+use super::names::NameTable;
 use super::ordinary::OrdinaryLane;
 use super::overflow::Overflow;
 use super::{OfferError, QUANTUM};

@@ -25,8 +25,10 @@ mod held;
 mod lanes;
 mod message;
 mod metrics;
+mod names;
 mod ordinary;
 mod overflow;
+mod queued;
 pub(crate) mod send_budget;
 pub(crate) mod send_window;
 mod undecided;
@@ -39,11 +41,11 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
 pub(crate) use self::lanes::Batch;
-pub(crate) use self::message::{
-    AskHeader, Outgoing, OutgoingReply, ReplyName, Undelivered, Untyped, WireName,
-};
+pub(crate) use self::message::{AskHeader, Outgoing, OutgoingReply, ReplyName};
 pub(crate) use self::metrics::OutboxMetrics;
 pub use self::metrics::Queued;
+pub(crate) use self::names::{Untyped, WireName};
+pub(crate) use self::queued::Undelivered;
 pub(crate) use self::undecided::Form;
 
 use self::lanes::Lanes;

@@ -465,7 +465,7 @@ fn written_payloads(outbox: &Outbox) -> Vec<usize> {
         for bytes in &batch.pieces()[1..] {
             let mut rest = *bytes;
             while let Some((raw, remaining)) = wire::split_frame(rest) {
-                sizes.extend(message::QueuedTellHeader::parse(raw).map(|tell| tell.payload));
+                sizes.extend(queued::QueuedTellHeader::parse(raw).map(|tell| tell.payload));
                 rest = remaining;
             }
         }

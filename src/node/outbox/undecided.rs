@@ -8,7 +8,8 @@
 
 use super::held::HeldItem;
 use super::lanes::Lanes;
-use super::message::{Message, Outgoing, WireName};
+use super::message::{Message, Outgoing};
+use super::names::WireName;
 use super::{OfferError, Outbox, QUANTUM, bulk};
 use crate::settings::OutboxSettings;
 use crate::wire::{self, FrameKind};

@@ -1,0 +1,207 @@
+//! The dictionary of an outbox, which assigns ids to paths and manifests.
+
+use std::any::TypeId;
+use std::collections::HashMap;
+use std::hash::{BuildHasherDefault, Hasher};
+use std::sync::atomic::{AtomicU16, Ordering};
+
+use super::OfferError;
+use super::descriptions::{Descriptions, Name};
+use super::queued::QueuedTellHeader;
+use crate::codec::{CodecEntry, CodecRegistry};
+use crate::format::{Descriptor, Interned};
+use crate::frame;
+use crate::wire::{Define, Definitions, TextId, TextRef};
+
+/// The dictionary key of a message type.
+///
+/// `type_id` and `form`, the index of the encoding, identify the entry. `descriptor` provides the
+/// text and the format on first use.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct WireName {
+    pub(crate) type_id: TypeId,
+    pub(crate) form: u16,
+    pub(crate) descriptor: &'static Descriptor,
+}
+
+/// The placeholder that supplies the `TypeId` of all untyped messages.
+pub(crate) enum Untyped {}
+
+impl From<&'static Interned> for WireName {
+    /// Returns the name for forwarded messages of another build's format.
+    fn from(interned: &'static Interned) -> Self {
+        let type_id = TypeId::of::<Interned>();
+        Self { type_id, form: interned.number, descriptor: &interned.descriptor }
+    }
+}
+
+impl PartialEq for WireName {
+    fn eq(&self, other: &Self) -> bool {
+        (self.type_id, self.form) == (other.type_id, other.form)
+    }
+}
+
+/// The dictionary ids of paths and manifests. An id stays valid for the lifetime of the outbox.
+#[derive(Debug, Default)]
+pub(super) struct NameTable {
+    pub(super) definitions: Definitions,
+    descriptions: Descriptions,
+    /// Whether the active link leads to a peer that does not know descriptions.
+    pub(super) omits_descriptions: bool,
+    /// The node's types, in whose layouts untyped code receives and sends its messages.
+    pub(super) registry: Option<CodecRegistry>,
+    /// The names by type and encoding, or `None` if the format has found no room.
+    manifests: HashMap<(TypeId, u16), Option<Name>, BuildHasherDefault<IdHasher>>,
+    /// The named types whose tracing has failed, until a link reports them.
+    pub(super) untraceable: Vec<Descriptor>,
+    /// A cache of the most recent lookup in `manifests`, because consecutive messages often have
+    /// the same type.
+    last: Option<((TypeId, u16), TextId)>,
+    /// The manifests that belong to built-in services.
+    service_manifests: Vec<TextId>,
+}
+
+impl NameTable {
+    /// Appends the definitions and descriptions after the first `defined`, which the link has
+    /// already seen, and updates `defined`.
+    pub(super) fn define(&self, defined: &mut usize, out: &mut Vec<u8>) {
+        let total = self.definitions.len() + self.descriptions.len();
+        if *defined == total {
+            return;
+        }
+        let described = self.descriptions.count_within(*defined);
+        if !self.omits_descriptions {
+            self.descriptions.encode_after(described, out);
+        }
+        for (id, text) in self.definitions.since(*defined - described) {
+            let written = frame::encode_define(Define { id, text }, out);
+            debug_assert!(written.is_ok(), "a definition fits by construction");
+        }
+        *defined = total;
+    }
+
+    /// Returns whether the peer will learn the format of the messages with this name.
+    pub(super) fn describes(&mut self, name: WireName) -> bool {
+        self.name(name).is_some()
+    }
+
+    /// Returns the format that belongs to a wire name in a header.
+    #[cfg(feature = "admin")]
+    pub(super) fn format(&self, name: TextRef<'_>) -> Option<&str> {
+        self.descriptions.format(name)
+    }
+
+    /// Resolves a dictionary id or a literal to its text.
+    pub(super) fn text<'a>(&'a self, text: TextRef<'a>) -> &'a str {
+        match text {
+            TextRef::Literal(text) => text,
+            TextRef::Id(id) => {
+                self.definitions.since(id.index()).next().map_or("", |(_, text)| text)
+            }
+        }
+    }
+
+    /// Records that a manifest belongs to a built-in service.
+    pub(super) fn mark_service_manifest(&mut self, name: WireName) {
+        if let Ok(TextRef::Id(id)) = self.find_manifest(name, &mut String::new()) {
+            self.service_manifests
+                .extend(Some(id).filter(|id| !self.service_manifests.contains(id)));
+        }
+    }
+
+    /// Returns whether the tell's manifest belongs to a built-in service.
+    pub(super) fn is_service_message(&self, tell: &QueuedTellHeader<'_>) -> bool {
+        matches!(tell.manifest, TextRef::Id(id) if self.service_manifests.contains(&id))
+    }
+
+    /// Returns all texts in the order of their ids.
+    pub(super) fn texts(&self) -> Vec<String> {
+        self.definitions.since(0).map(|(_, text)| text.to_owned()).collect()
+    }
+
+    #[inline]
+    pub(super) fn intern_cached(&mut self, text: &str, cached: &AtomicU16) -> Option<TextId> {
+        match TextId::new(cached.load(Ordering::Relaxed)) {
+            Some(id) => Some(id),
+            None => {
+                let id = self.definitions.intern(text)?;
+                cached.store(id.get(), Ordering::Relaxed);
+                Some(id)
+            }
+        }
+    }
+
+    #[inline]
+    pub(super) fn manifest<'a>(
+        &mut self,
+        name: WireName,
+        literal: &'a mut String,
+    ) -> Result<TextRef<'a>, OfferError> {
+        match self.last_manifest(name) {
+            Some(id) => Ok(TextRef::Id(id)),
+            None => self.find_manifest(name, literal),
+        }
+    }
+
+    /// Returns the manifest's id if the manifest matches the most recent lookup.
+    #[inline]
+    pub(super) fn last_manifest(&self, name: WireName) -> Option<TextId> {
+        self.last.filter(|(last, _)| *last == (name.type_id, name.form)).map(|(_, id)| id)
+    }
+
+    fn find_manifest<'a>(
+        &mut self,
+        name: WireName,
+        literal: &'a mut String,
+    ) -> Result<TextRef<'a>, OfferError> {
+        let id = self.name(name).ok_or(OfferError::TooManyFormats)?.id;
+        match id {
+            Some(id) => self.last = Some(((name.type_id, name.form), id)),
+            None => *literal = format!("{}:{}", name.descriptor.codec, name.descriptor.manifest),
+        }
+        Ok(text_ref(literal, id))
+    }
+
+    fn name(&mut self, name: WireName) -> Option<Name> {
+        let Self { definitions, descriptions, registry, manifests, untraceable, .. } = self;
+        *manifests.entry((name.type_id, name.form)).or_insert_with(|| {
+            let is_foreign = name.type_id == TypeId::of::<Interned>();
+            if let Some(interned) = is_foreign.then(|| Interned::get(name.form)).flatten() {
+                let Descriptor { codec, manifest, .. } = interned.descriptor;
+                let entry = registry.as_ref().and_then(|it| it.find_parts(codec, manifest));
+                return descriptions.add_foreign(definitions, interned.format, entry.is_some());
+            }
+            let registry = registry.as_ref().filter(|_| name.type_id == TypeId::of::<Untyped>());
+            let Descriptor { codec, manifest, .. } = name.descriptor;
+            let registered = registry.and_then(|registry| registry.find_parts(codec, manifest));
+            let descriptor = registered.map_or(name.descriptor, CodecEntry::descriptor);
+            let types = [*descriptor].into_iter().chain(descriptor.part_descriptors());
+            untraceable.extend(types.filter(Descriptor::is_untraceable));
+            descriptions.add_own(definitions, &descriptor.format())
+        })
+    }
+}
+
+/// A pass-through hasher for `TypeId`, whose bits are already well distributed.
+#[derive(Debug, Default)]
+struct IdHasher(u64);
+
+impl Hasher for IdHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        for byte in bytes {
+            self.0 = self.0.rotate_left(8) ^ u64::from(*byte);
+        }
+    }
+
+    fn write_u64(&mut self, bits: u64) {
+        self.0 ^= bits;
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
+pub(super) fn text_ref(text: &str, id: Option<TextId>) -> TextRef<'_> {
+    id.map_or(TextRef::Literal(text), TextRef::Id)
+}
