@@ -1,5 +1,6 @@
 //! Actor references: tell, send and ask by actor path.
 
+mod offer;
 #[cfg(feature = "entities")]
 mod prepared;
 
@@ -16,24 +17,18 @@ use crate::association::AssociationState;
 use crate::codec::RemoteMessage;
 use crate::diagnostic::{Code, Diagnostic};
 use crate::event::OneLine;
-use crate::format::Descriptor;
 use crate::node::ask::reply_slot::ReplySlot;
 use crate::node::ask::{Completion, watch};
 use crate::node::clock::deadline_after;
 use crate::node::core::Core;
 use crate::node::error::{AskError, TellError};
 use crate::node::mailbox::services::is_built_in;
-use crate::node::outbox::acks::Position;
-use crate::node::outbox::{AskHeader, Form, OfferError, Outgoing, WireName, send_budget};
+use crate::node::outbox::{AskHeader, WireName, send_budget};
 use crate::node::peer::Peer;
-use crate::node::peer::encode::{
-    SendFailure, encode_forms, encode_within, recycle_scratch, with_scratch,
-};
-use crate::node::peer::negotiation::ChosenEncoding;
+use crate::node::peer::encode::SendFailure;
 use crate::node::peer::reply_to::ReplyTo;
 use crate::node::schedule::coop_budget::yield_to_ready_tasks;
 use crate::path::ActorPath;
-use crate::trace::Trace;
 
 /// A reference to an actor on this node or another, identified by its path.
 ///
@@ -427,212 +422,6 @@ impl RemoteRef {
             && self.key().is_none()
             && self.core.directory.is_run_by_caller(self.path.local())
     }
-
-    /// Makes the first attempt to queue a message. If the outbox is full, stores the encoded
-    /// message in `unsent`.
-    ///
-    /// The caller prepares to wait only after this attempt has failed, because the preparation
-    /// costs more than the tell.
-    #[inline]
-    fn offer_first<M: RemoteMessage>(
-        &self,
-        message: &M,
-        ask: Option<AskHeader<'_>>,
-        unsent: &mut Option<EncodedMessage>,
-    ) -> Result<(), SendFailure> {
-        let chosen = self.peer.negotiation.choose::<M>()?;
-        if ChosenEncoding::<M>::HAS_ALTERNATIVES && chosen.is_provisional {
-            return self.offer_undecided(self.sender.as_deref(), message, ask, ask.is_none());
-        }
-        with_scratch(|scratch| {
-            encode_within(message, &chosen, self.peer.max_message(), scratch)?;
-            let sender = self.sender.as_deref();
-            let name = chosen.wire_name();
-            let offered = self.offer_encoded(
-                sender,
-                name,
-                const { may_be_service_manifest(M::MANIFEST) },
-                scratch,
-                ask,
-                ask.is_none(),
-            );
-            if matches!(offered, Err(SendFailure::Full)) {
-                *unsent = Some(EncodedMessage { wire_name: name, bytes: std::mem::take(scratch) });
-            }
-            offered
-        })
-    }
-
-    /// Retries queueing a message until the outbox has capacity.
-    ///
-    /// Encoding is the most expensive part of sending a large message, so the bytes are reused
-    /// unless the negotiated version or format has changed. Callers box this future: most sends
-    /// never need it, and its size would otherwise be added to every send future.
-    async fn offer_again<M: RemoteMessage>(
-        &self,
-        message: &M,
-        ask: Option<AskHeader<'_>>,
-        mut unsent: Option<EncodedMessage>,
-    ) -> Result<(), SendFailure> {
-        let mut can_wait = ask.is_none();
-        loop {
-            let capacity = self.peer.outbox.capacity_available();
-            let chosen = self.peer.negotiation.choose::<M>()?;
-            if ChosenEncoding::<M>::HAS_ALTERNATIVES && chosen.is_provisional {
-                match self.offer_undecided(self.sender.as_deref(), message, ask, can_wait) {
-                    Err(SendFailure::Full) => capacity.await,
-                    other => return other,
-                }
-                can_wait = false;
-                continue;
-            }
-            let wire_name = chosen.wire_name();
-            let bytes = match unsent.take().filter(|encoded| encoded.wire_name == wire_name) {
-                Some(encoded) => encoded.bytes,
-                None => {
-                    let mut bytes = Vec::new();
-                    encode_within(message, &chosen, self.peer.max_message(), &mut bytes)?;
-                    bytes
-                }
-            };
-            match self.offer_encoded(
-                self.sender.as_deref(),
-                wire_name,
-                const { may_be_service_manifest(M::MANIFEST) },
-                &bytes,
-                ask,
-                can_wait,
-            ) {
-                Err(SendFailure::Full) => capacity.await,
-                other => {
-                    recycle_scratch(bytes);
-                    return other;
-                }
-            }
-            unsent = Some(EncodedMessage { wire_name, bytes });
-            // Other senders may always win the new credit, so flow control may hold a message that
-            // has already waited once.
-            can_wait = false;
-        }
-    }
-
-    fn offer<M: RemoteMessage>(
-        &self,
-        sender: Option<&str>,
-        message: &M,
-        ask: Option<AskHeader<'_>>,
-        can_wait: bool,
-    ) -> Result<(), SendFailure> {
-        let chosen = self.peer.negotiation.choose::<M>()?;
-        if ChosenEncoding::<M>::HAS_ALTERNATIVES && chosen.is_provisional {
-            return self.offer_undecided(sender, message, ask, can_wait);
-        }
-        with_scratch(|scratch| {
-            encode_within(message, &chosen, self.peer.max_message(), scratch)?;
-            self.offer_encoded(
-                sender,
-                chosen.wire_name(),
-                const { may_be_service_manifest(M::MANIFEST) },
-                scratch,
-                ask,
-                can_wait,
-            )
-        })
-    }
-
-    /// Queues a message in all of its versions and formats, because the peer's choice is not yet
-    /// known.
-    #[cold]
-    fn offer_undecided<M: RemoteMessage>(
-        &self,
-        sender: Option<&str>,
-        message: &M,
-        ask: Option<AskHeader<'_>>,
-        can_wait: bool,
-    ) -> Result<(), SendFailure> {
-        let forms = encode_forms(message, self.peer.max_message())?;
-        self.offer_forms(sender, M::MANIFEST, &forms, ask, can_wait)
-    }
-
-    fn offer_forms(
-        &self,
-        sender: Option<&str>,
-        manifest: &'static str,
-        forms: &[(Form, Vec<u8>)],
-        ask: Option<AskHeader<'_>>,
-        can_wait: bool,
-    ) -> Result<(), SendFailure> {
-        let unknown = || SendFailure::other(TellError::UnknownToPeer { manifest });
-        let (Form { name, .. }, payload) = forms.first().ok_or_else(unknown)?;
-        let tell = Outgoing {
-            target: self.path.local(),
-            target_id: &self.id,
-            manifest: *name,
-            sender,
-            ask,
-            trace: &Trace::current(),
-            key: self.key(),
-            can_wait,
-            payload,
-        };
-        let offered = self.peer.outbox.offer_undecided(&tell, forms);
-        offered.map_err(|error| SendFailure::from_offer(error, payload.len()))?;
-        // The negotiation may have completed in the meantime.
-        self.peer.decide_forms();
-        Ok(())
-    }
-
-    #[inline(always)]
-    fn offer_encoded(
-        &self,
-        sender: Option<&str>,
-        manifest: WireName,
-        may_be_service: bool,
-        payload: &[u8],
-        ask: Option<AskHeader<'_>>,
-        can_wait: bool,
-    ) -> Result<(), SendFailure> {
-        let outgoing = Outgoing {
-            target: self.path.local(),
-            target_id: &self.id,
-            manifest,
-            sender,
-            ask,
-            trace: &Trace::current(),
-            key: self.key(),
-            can_wait,
-            payload,
-        };
-        let offered = if may_be_service {
-            self.offer_for_service(&outgoing)
-        } else {
-            self.peer.outbox.offer_tell(&outgoing)
-        };
-        let position = offered.map_err(|error| SendFailure::from_offer(error, payload.len()))?;
-        let Some(position) = position else { return Ok(()) };
-        if let Some(ask) = ask {
-            self.peer.record_ask_positions([(ask.correlation, position)]);
-            if outgoing.target == super::losses::ADMIN_PATH && self.peer.inputs.is_some() {
-                self.peer.outbox.mark_service_frame(position);
-            }
-        }
-        Ok(())
-    }
-
-    /// Queues a message that may belong to a built-in service, whatever its target path is.
-    /// Services retransmit their messages, so the loss of such a message is not a dead letter.
-    #[cold]
-    fn offer_for_service(&self, tell: &Outgoing<'_>) -> Result<Option<Position>, OfferError> {
-        let Descriptor { codec, manifest, .. } = *tell.manifest.descriptor;
-        if self.peer.inputs.is_some()
-            && tell.target != super::losses::PUBLISHED_PATH
-            && self.core.directory.services().owns_manifest(codec, manifest)
-        {
-            self.peer.outbox.offer_service_message(tell)
-        } else {
-            self.peer.outbox.offer_tell(tell)
-        }
-    }
 }
 
 /// Support for the untyped messages in `untyped.rs`.
@@ -644,37 +433,6 @@ impl RemoteRef {
     /// Returns the local path of the actor that is named as the sender of all messages.
     pub(super) fn sender(&self) -> Option<&str> {
         self.sender.as_deref()
-    }
-
-    /// Tries to queue an already encoded message.
-    pub(super) fn offer_untyped(
-        &self,
-        sender: Option<&str>,
-        name: WireName,
-        payload: &[u8],
-        ask: Option<AskHeader<'_>>,
-        can_wait: bool,
-    ) -> Result<(), SendFailure> {
-        let limit = self.peer.max_message();
-        if payload.len() > limit {
-            return Err(SendFailure::other(TellError::TooLarge { size: payload.len(), limit }));
-        }
-        self.offer_encoded(sender, name, false, payload, ask, can_wait)
-    }
-}
-
-/// Returns `false` for the manifests of application types and plain types, so that their send path
-/// skips the service lookup.
-///
-/// Plain types have the same prefix as service messages, but continue in lower case, except for
-/// `String`.
-const fn may_be_service_manifest(manifest: &str) -> bool {
-    match manifest.as_bytes() {
-        b"tellwire.v1.String" => false,
-        [b't', b'e', b'l', b'l', b'w', b'i', b'r', b'e', b'.', b'v', _, b'.', first, ..] => {
-            first.is_ascii_uppercase()
-        }
-        _ => false,
     }
 }
 

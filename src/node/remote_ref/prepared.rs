@@ -1,6 +1,7 @@
 //! Deferred sends: messages that are encoded now, and sent after a persistent entity's commit.
 
-use super::{EncodedMessage, RemoteRef, may_be_service_manifest};
+use super::offer::may_be_service_manifest;
+use super::{EncodedMessage, RemoteRef};
 use crate::codec::RemoteMessage;
 use crate::event::{DeadLetter, Reason};
 use crate::node::error::TellError;
