@@ -1,8 +1,10 @@
 //! Reply handles: the receiving side of an ask, which sends the reply or a failure to the caller.
 
 mod cancel;
+mod late_reason;
 #[cfg(feature = "entities")]
 pub(crate) mod recorded;
+mod relay;
 pub(crate) mod shedding;
 #[cfg(feature = "entities")]
 mod staged;
@@ -16,24 +18,22 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use self::late_reason::LateReasonPhase;
 #[cfg(feature = "admin")]
 use crate::association::AssociationState;
 use crate::codec::{Encoding, RemoteMessage};
 use crate::event::OneLine;
 use crate::event::Reason;
-use crate::format::Supplier;
-use crate::node::ask::{Answer, Completion, EncodedReply};
 use crate::node::clock::now;
 use crate::node::error::TellError;
+use crate::node::outbox::OfferError;
 use crate::node::outbox::acks::Position;
-use crate::node::outbox::{OfferError, ReplyName, WireName};
 use crate::node::peer::Peer;
 use crate::node::peer::caller::Caller;
 use crate::node::peer::encode::{SendFailure, encode_reply};
 use crate::node::peer::reply_formats::ReplyFormats;
 #[cfg(feature = "entities")]
 use crate::node::peer::turn::Turn;
-use crate::node::peer::wire_names::intern_name;
 use crate::wire::Failure;
 
 /// A single-use handle for replying to an ask.
@@ -123,27 +123,6 @@ impl Unhandled {
         let detail = detail.unwrap_or_else(|| "the actor replied with an error".to_owned());
         Self { reason: Reason::NoReply, detail: Some(detail) }
     }
-}
-
-/// A handle for supplying a failure reason after a [`ReplyTo`] has been dropped.
-///
-/// Used by code that passes the reply handle on, and learns the reason for a failure only
-/// afterwards.
-#[derive(Debug)]
-pub(crate) struct LateReason {
-    peer: Arc<Peer>,
-    correlation: u64,
-    phase: Arc<Mutex<LateReasonPhase>>,
-}
-
-/// The state of a [`LateReason`], which determines the handle that notifies the caller.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum LateReasonPhase {
-    Pending,
-    /// The [`ReplyTo`] was dropped before the reason was known, so the [`LateReason`] notifies the
-    /// caller.
-    Dropped,
-    Given,
 }
 
 impl ReplyTo {
@@ -275,23 +254,6 @@ impl ReplyTo {
     pub(crate) fn is_connected(&self) -> bool {
         self.0.caller.peer.inputs.is_none()
             || self.0.caller.peer.view().state == AssociationState::Up
-    }
-
-    /// Defers the failure that dropping this handle would send until the returned [`LateReason`]
-    /// supplies a reason.
-    pub(crate) fn await_late_reason(&mut self) -> LateReason {
-        let phase = Arc::new(Mutex::new(LateReasonPhase::Pending));
-        self.0.late_reason = Some(Arc::clone(&phase));
-        LateReason {
-            peer: Arc::clone(&self.0.caller.peer),
-            correlation: self.0.caller.correlation,
-            phase,
-        }
-    }
-
-    /// Makes this handle report its own failure again, as before `await_late_reason`.
-    pub(crate) fn forget_late_reason(&mut self) {
-        self.0.late_reason = None;
     }
 
     /// Sends the reply without waiting.
@@ -454,56 +416,6 @@ impl ReplyTo {
         }
     }
 
-    /// Sends a reply that another node encoded, with that node's format. A caller that knows no
-    /// formats receives the reply in this node's layout.
-    fn relay(mut self, reply: EncodedReply<'_>) {
-        if self.run_callback(Ok(())) {
-            return;
-        }
-        let Caller { peer, correlation, .. } = &self.0.caller;
-        let relayed = match relayed_name(peer, &reply) {
-            Err(error) => return self.send_failure(error.reason()),
-            Ok(Some(name)) => peer.relay_reply(*correlation, ReplyName::Local(name), reply.payload),
-            Ok(None) => {
-                let Ok(payload) = reply.local_payload() else {
-                    return self.send_failure(Reason::Undecodable);
-                };
-                peer.relay_reply(*correlation, ReplyName::Relayed(reply.wire_name), &payload)
-            }
-        };
-        match relayed {
-            Ok(()) => self.0.is_answered = true,
-            Err(OfferError::TooLarge { .. } | OfferError::Unframeable) => {
-                self.send_failure(Reason::TooLarge);
-            }
-            Err(OfferError::Full) => self.send_failure(Reason::OutboxFull),
-            Err(OfferError::TooManyFormats) => self.send_failure(Reason::NoReply),
-            Err(OfferError::Closed) => self.send_failure(Reason::NodeStopped),
-        }
-    }
-
-    /// Converts the handle into the completion of a forwarded ask, so that the forwarded ask's
-    /// outcome is relayed to the original caller.
-    ///
-    /// `timeout` is the timeout of the forwarded ask.
-    pub(crate) fn into_completion(self, timeout: Duration) -> Arc<dyn Completion> {
-        let handle = Mutex::new(Some(self));
-        Arc::new(move |answer: Answer<'_>| {
-            let handle = handle.lock().take();
-            match (handle, answer) {
-                (None, _) => {}
-                (Some(handle), Answer::Reply(reply)) => handle.relay(reply),
-                (Some(handle), Answer::Failed(reason)) => handle.fail(reason),
-                (Some(handle), Answer::ActorFailed(text)) => handle.fail_with(text),
-                // The original caller has the same timeout, which elapses at about the same time.
-                (Some(mut handle), Answer::TimedOut) if handle.wait() == Some(timeout) => {
-                    handle.0.is_answered = true;
-                }
-                (Some(handle), Answer::TimedOut) => handle.fail(Reason::NoReply),
-            }
-        })
-    }
-
     fn send_failure(&mut self, reason: Reason) {
         #[cfg(feature = "entities")]
         if let Some(recorder) = &self.0.recorder {
@@ -517,39 +429,6 @@ impl ReplyTo {
         // The caller of a skipped ask is no longer waiting.
         if self.skip_reason() != Some(reason) {
             fail_ask(&self.0.caller.peer, self.0.caller.correlation, reason);
-        }
-    }
-
-    /// Delegates notifying the caller to a pending [`LateReason`]. Returns `false` if no late
-    /// reason is pending.
-    fn defer_to_late_reason(&self) -> bool {
-        let Some(phase) = &self.0.late_reason else { return false };
-        let mut phase = phase.lock();
-        let is_pending = *phase == LateReasonPhase::Pending;
-        if is_pending {
-            *phase = LateReasonPhase::Dropped;
-        }
-        is_pending
-    }
-}
-
-/// Returns the name that tells the caller's node the format of a relayed reply, if it needs one.
-fn relayed_name(peer: &Peer, reply: &EncodedReply<'_>) -> Result<Option<WireName>, TellError> {
-    let Some(described) = reply.described else { return Ok(None) };
-    match peer.name_of(described.description.interned(Supplier::Member)) {
-        // This node's own format describes the same bytes.
-        Err(_) if described.is_plain(reply.codec) => intern_name(reply.wire_name).map(Some),
-        name => name,
-    }
-}
-
-impl LateReason {
-    /// Fails the ask with `reason` if the reply handle was dropped unanswered. Has no effect if the
-    /// handle was used or is still alive.
-    pub(crate) fn give(self, reason: Reason) {
-        let mut phase = self.phase.lock();
-        if std::mem::replace(&mut *phase, LateReasonPhase::Given) == LateReasonPhase::Dropped {
-            fail_ask(&self.peer, self.correlation, reason);
         }
     }
 }
