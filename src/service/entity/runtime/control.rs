@@ -1,9 +1,12 @@
 //! Runtime control: the methods through which a host controls the entities of a kind.
 
+mod statistics;
+mod watches;
+
 use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tokio::sync::futures::Notified;
 
@@ -14,7 +17,7 @@ use super::dispatch::task::Task;
 use super::handoff::gate::{Poll, Queues, Stage};
 use super::handoff::transfer::Arrival;
 use super::stored::dispatcher::{Dispatcher, Ticket};
-use super::watch_list::{Targets, Watchlist};
+use super::watch_list::Targets;
 use crate::address::Address;
 use crate::codec::DecodeError;
 use crate::event::Reason;
@@ -22,13 +25,10 @@ use crate::node::actor::timers::TimerChange;
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::mailbox::sink::DeliverError;
-use crate::node::{Encoded, Envelope, RemoteRef, ReplyTo, TellError};
-use crate::service::entity::ids::{NOT_HERE, shard_of};
+use crate::node::{Encoded, RemoteRef, TellError};
+use crate::service::entity::ids::shard_of;
 use crate::service::entity::storage::persistence::EntityStore;
 use crate::service::entity::storage::persistence::Version;
-use crate::service::watch::Terminated;
-use crate::service::watch::entity::TargetName;
-use crate::sharding::pdu::Holdings;
 
 /// The entries of a shard transfer, by entity key.
 pub(crate) type Packed = Result<Vec<(String, Encoded)>, TellError>;
@@ -221,51 +221,6 @@ impl EntityRuntime {
         self.progress.notify_waiters();
     }
 
-    /// Returns the entity whose queued messages have waited longest, as observed by repeated calls.
-    #[cfg(feature = "admin")]
-    pub(crate) fn oldest_backlog(&self) -> Option<(Instant, Arc<str>)> {
-        let shard_backlog = |shard| {
-            self.lock_used_shard(shard).as_mut().filter(|local| local.tasks > 0)?.oldest_backlog()
-        };
-        (0..self.shard_count()).filter_map(shard_backlog).min()
-    }
-
-    /// Returns the number of entities in each shard that has any, as [`Holdings::active`].
-    pub(crate) fn entities_per_shard(&self) -> Vec<(u16, u32)> {
-        let count = |shard: u16| {
-            let guard = self.lock_used_shard(shard);
-            let local = guard.as_ref().filter(|local| !local.rows.is_empty())?;
-            let count = u32::try_from(local.rows.len()).ok();
-            let count = count.filter(|_| !local.has_turn_older_than(LONG_TURN));
-            Some((shard, count.unwrap_or(Holdings::BUSY)))
-        };
-        (0..self.shard_count()).filter_map(count).collect()
-    }
-
-    /// Returns the entities that are handling a message or have one queued.
-    #[cfg(feature = "testkit")]
-    pub(crate) fn active_keys(&self) -> Vec<Arc<str>> {
-        let mut keys = Vec::new();
-        for shard in 0..self.shard_count() {
-            let guard = self.lock_used_shard(shard);
-            let rows = guard.iter().filter(|local| local.tasks > 0).flat_map(|local| &local.rows);
-            let active =
-                rows.filter(|(_, row)| matches!(row, super::dispatch::shard::Row::Active(_)));
-            keys.extend(active.map(|(key, _)| Arc::clone(key)));
-        }
-        keys
-    }
-
-    /// Returns the number of entities in memory.
-    pub(crate) fn entity_count(&self) -> usize {
-        self.idle.count()
-    }
-
-    /// Returns the number of entities whose state is only in memory.
-    pub(crate) fn volatile_state_count(&self) -> usize {
-        if self.store.is_none() && self.factory.codec.is_some() { self.entity_count() } else { 0 }
-    }
-
     /// Passivates idle entities, restarts remembered entities, and looks for hot keys.
     pub(crate) fn maintain(&self) {
         self.passivate_due(now());
@@ -328,56 +283,6 @@ impl EntityRuntime {
     /// Returns whether a commit has succeeded since the last call.
     pub(crate) fn take_has_committed(&self) -> bool {
         self.has_committed.swap(false, Ordering::Relaxed)
-    }
-
-    /// Replies to `asker` when an entity terminates, or immediately if the entity is not on this
-    /// node.
-    pub(crate) fn watch(&self, key: Arc<str>, asker: ReplyTo) {
-        let guard = self.lock_shard(shard_of(&key, self.shard_count()));
-        // A persistent entity exists even while passivated.
-        let exists = |local: &Shard| self.store.is_some() || local.rows.contains_key(&key);
-        if guard.as_deref().is_some_and(exists) {
-            self.watchers.add(key, asker);
-        } else {
-            asker.reply_from_service(&NOT_HERE);
-        }
-    }
-
-    /// Modifies the watch list of an entity, if its shard is on this node.
-    pub(crate) fn with_watchlist(&self, key: &Arc<str>, change: &mut dyn FnMut(&mut Watchlist)) {
-        if let Some(local) = self.lock_shard(shard_of(key, self.shard_count())).as_mut() {
-            let list = local.watches.entry(Arc::clone(key)).or_default();
-            change(list);
-            if list.is_empty() {
-                local.watches.remove(key);
-            }
-        }
-    }
-
-    /// Notifies an entity that a watched actor has terminated. Returns `false` if the entity's
-    /// shard is not open on this node.
-    pub(in crate::service) fn notify_terminated(
-        &self,
-        key: &Arc<str>,
-        watched: &TargetName,
-        terminated: &Terminated,
-    ) -> bool {
-        let shard = shard_of(key, self.shard_count());
-        // The watch may have been created on a node whose program accepts `Terminated`, although
-        // this program does not.
-        let Some(wrap) = self.wrap_terminated.get() else { return true };
-        let mut guard = self.lock_shard(shard);
-        let Some(local) = guard.as_mut().filter(|local| !local.gate.is_closed()) else {
-            return false;
-        };
-        if let Some(list) = local.watches.get_mut(key) {
-            list.remove(watched);
-        }
-        let sender = Some(Arc::new(terminated.path.clone()));
-        let mut message = wrap(terminated.clone());
-        message.set_envelope(Envelope { sender, ..Envelope::default() });
-        self.push_to(guard, shard, key, &mut *message);
-        true
     }
 
     /// Returns whether the actors need a graceful stop instead of just being dropped.
@@ -512,6 +417,3 @@ impl EntityRuntime {
         });
     }
 }
-
-/// A shard with a turn that has been running for this long is rebalanced last.
-const LONG_TURN: Duration = Duration::from_secs(1);
