@@ -1,43 +1,30 @@
 //! Shard handoff: executes the steps of the `Host` state machine, and reports the results back to
 //! the state machine.
 
+mod transfer;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::time::{sleep, timeout};
 
 use super::kind::{Hosting, Kind};
-use super::paging::{SHARD_BYTES, shards_per_message, shards_per_transfer};
+use super::paging::{shards_per_message, shards_per_transfer};
 use super::watches;
 use crate::address::UniqueAddress;
-use crate::codec::Bytes;
-use crate::diagnostic::Code;
-use crate::event::Reason;
 use crate::node::clock::{now, sleep_until};
 use crate::node::core::Core;
-use crate::node::{AskError, RemoteRef, TellError};
-use crate::service::entity::error::report;
+use crate::node::{RemoteRef, TellError};
 use crate::service::entity::ids::SERVICE_PATH;
 use crate::service::entity::runtime::{EntityRuntime, Queues, Stage};
-use crate::service::oversized;
 use crate::service::watch::FlushBarrier;
 use crate::sharding::HostStep;
-use crate::sharding::pdu::{Body, Cargo, EntityAnswer, EntityPdu, Shards};
-
-/// The key, wire name and encoded state of an entity.
-type StateEntry = (String, String, Bytes);
+use crate::sharding::pdu::{Body, EntityPdu, Shards};
 
 /// A request to members to stop sending to shards.
 pub(super) struct HoldRequest {
     to: Vec<UniqueAddress>,
     shards: Shards,
-}
-
-/// The reason why a shard transfer got no answer.
-enum TransferError {
-    /// The last part was not accepted, so the next owner has not opened the shards.
-    Incomplete,
-    InDoubt,
 }
 
 /// Waits up to `limit` until this node has handed off its shards of `kinds`. Returns whether the
@@ -271,136 +258,8 @@ impl Kind {
             }
         }
     }
-
-    /// Transfers the states of shards to their new owner.
-    async fn transfer(
-        self: Arc<Self>,
-        core: Arc<Core>,
-        runtime: Arc<EntityRuntime>,
-        to: UniqueAddress,
-        mut shards: Shards,
-    ) {
-        let all_shards = shards.clone();
-        if let Some(service) = RemoteRef::to_service(&core, SERVICE_PATH, to.address()) {
-            let mut states = Vec::new();
-            let room = service.peer().max_message().saturating_sub(self.framing_bytes(&shards));
-            shards.retain(|(shard, epoch)| match runtime.pack(*shard, *epoch, &service) {
-                None => false,
-                Some(Ok(packed))
-                    if packed.iter().any(|(key, state)| {
-                        entry_bytes(key, &state.wire_name, &state.payload) > room
-                    }) =>
-                {
-                    let what = format!("the state of an entity of `{}`", self.name);
-                    oversized::report(&core, to.address(), what);
-                    runtime.transfer_failed(*shard, *epoch);
-                    self.act(&core, |host, now, steps| host.cannot_go(now, &[*shard], steps));
-                    false
-                }
-                Some(Ok(packed)) => {
-                    let state = |(key, encoded): (_, crate::node::Encoded)| {
-                        (key, encoded.wire_name, Bytes(encoded.payload))
-                    };
-                    states.extend(packed.into_iter().map(state));
-                    true
-                }
-                Some(Err(error)) => {
-                    if matches!(error, TellError::TooLarge { .. }) {
-                        let what = format!(
-                            "the state of an entity of `{}`, which may take half of the limit",
-                            self.name
-                        );
-                        oversized::report(&core, to.address(), what);
-                    }
-                    let detail = format!("cannot transfer a state to {to}: {error}");
-                    report(
-                        &core,
-                        &self.name,
-                        Code::EntityStateFailed,
-                        "a shard cannot be handed off",
-                        detail,
-                    );
-                    self.act(&core, |host, now, steps| host.cannot_go(now, &[*shard], steps));
-                    false
-                }
-            });
-            let answer = self.send(&service, &shards, states).await;
-            let has_failed = |shard: &u16| match &answer {
-                Ok(EntityAnswer::Refused { shards: refused, .. }) => refused.contains(shard),
-                Err(TransferError::Incomplete) => true,
-                Ok(_) | Err(TransferError::InDoubt) => false,
-            };
-            for (shard, epoch) in shards.iter().filter(|(shard, _)| has_failed(shard)) {
-                runtime.transfer_failed(*shard, *epoch);
-            }
-            if let Ok(answer) = answer {
-                self.act(&core, |host, _, steps| host.carried(&to, &shards, &answer, steps));
-            }
-        }
-        self.transfer_ended(&all_shards);
-    }
-
-    /// Returns the most bytes that a part of a transfer needs besides its states.
-    fn framing_bytes(&self, shards: &Shards) -> usize {
-        self.name.len() + shards.len() * SHARD_BYTES + PART_FRAMING_BYTES
-    }
-
-    /// Sends the states in parts. Returns the answer to the last part if all parts have arrived.
-    async fn send(
-        &self,
-        to: &RemoteRef,
-        shards: &Shards,
-        states: Vec<StateEntry>,
-    ) -> Result<EntityAnswer, TransferError> {
-        let parts = if shards.is_empty() {
-            Vec::new()
-        } else {
-            split_into_parts(states, to.peer().max_message())
-        };
-        let count = u32::try_from(parts.len()).map_err(|_| TransferError::Incomplete)?;
-        let mut answer = Err(TransferError::Incomplete);
-        for (part, states) in (0..).zip(parts) {
-            let cargo = Cargo { shards: shards.clone(), part, parts: count, states };
-            let pdu = EntityPdu { kind: self.name.to_string(), body: Body::Cargo(cargo) };
-            answer = Ok(to.ask(&pdu, PART_TIMEOUT).await.map_err(|error| {
-                // A host always answers a transfer whose shards it opens.
-                let is_ignored = error == AskError::Failed(Reason::NoReply);
-                let may_have_opened = part + 1 == count && error.may_have_run() && !is_ignored;
-                if may_have_opened { TransferError::InDoubt } else { TransferError::Incomplete }
-            })?);
-        }
-        answer
-    }
 }
 
-/// Splits states into parts that each fit into a message. Always returns at least one part.
-fn split_into_parts(states: Vec<StateEntry>, max_message: usize) -> Vec<Vec<StateEntry>> {
-    let mut parts = vec![Vec::new()];
-    let mut bytes = 0;
-    for state in states {
-        let (key, wire_name, Bytes(payload)) = &state;
-        let size = entry_bytes(key, wire_name, payload);
-        if bytes > 0 && bytes + size > PART_BYTES.min(max_message / 2) {
-            parts.push(Vec::new());
-            bytes = 0;
-        }
-        bytes += size;
-        if let Some(part) = parts.last_mut() {
-            part.push(state);
-        }
-    }
-    parts
-}
-
-/// Returns the most bytes that a state takes in a part, including the three lengths.
-fn entry_bytes(key: &str, wire_name: &str, payload: &[u8]) -> usize {
-    key.len() + wire_name.len() + payload.len() + 11
-}
-
-/// The room for the tag, the lengths and the numbers of a part.
-const PART_FRAMING_BYTES: usize = 24;
-/// The maximum size in bytes of a part with several states.
-const PART_BYTES: usize = 1024 * 1024;
 /// How long requests to hold shards are collected.
 const HOLD_DELAY: Duration = Duration::from_millis(5);
 /// The most shards in a combined request.
@@ -409,5 +268,3 @@ const MAX_COMBINED_SHARDS: usize = 256;
 const URGENT_PERIOD: Duration = Duration::from_secs(2);
 /// How often a leaving host checks whether its shards have moved and all senders have finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// The timeout for the new owner's answer to one part.
-const PART_TIMEOUT: Duration = Duration::from_secs(10);
