@@ -8,6 +8,8 @@
 //!            └───────────────────────────────────────────────┘
 //! ```
 
+mod member;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -15,21 +17,20 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::follow::{BATCH_TIMEOUT, SERVICE_PATH, STALL_THRESHOLD, batch_result, next_batch_size};
+use self::member::{MAX_CONSECUTIVE_FAILURES, Member};
+use super::follow::{BATCH_TIMEOUT, SERVICE_PATH, batch_result};
 use super::link::wait_for_link;
 use super::pdu::{Batch, BatchResult, Failure};
 use super::queue::{Assignee, Attempts, MAX_QUEUED_RECORDS, Queue};
 use super::retry::Verdict;
 use super::source::{Scheduler, Source};
 use super::status::DeliveryMode;
-use crate::backoff::Backoff;
 use crate::deterministic::HashMap;
 use crate::node::clock::sleep_until;
 use crate::node::{AskError, RemoteRef};
 use crate::path::ActorPath;
 use crate::service::group::Group;
 use crate::service::oversized::is_too_large;
-use crate::service::redelivery::{BACKOFF, MIN_BACKOFF};
 use crate::store::{Progress, Record};
 
 /// Delivers each record to one member of a group.
@@ -56,33 +57,6 @@ pub(super) struct GroupScheduler {
     /// terminated its member.
     fatal_failure: Option<(u64, String)>,
     answers: JoinSet<(ActorPath, Result<BatchResult, AskError>)>,
-}
-
-/// The scheduling state of a member.
-struct Member {
-    /// The member's [bit](Assignee::bit) in masks.
-    bit: u64,
-    /// The records assigned to the member, in order, with their failure histories.
-    assigned: Vec<(Record, Attempts)>,
-    /// The time at which the records were assigned.
-    assigned_at: Instant,
-    /// Whether the assigned record is a parked record.
-    is_parked_retry: bool,
-    /// The maximum number of records in the member's next batch.
-    batch_size: usize,
-    /// The number of untried records on which the member has failed since its last success.
-    failures: u32,
-    /// Whether the member's last answer rejected the record's type as unaccepted or unknown.
-    rejects_type: bool,
-    /// Whether another member has handled a record since this member began to reject the type or to
-    /// [fail on every record](Self::always_fails).
-    is_overtaken: bool,
-    /// The number of records on which this member failed and another member succeeded, since this
-    /// member's last success.
-    handled_by_others: u32,
-    /// The end of the member's backoff. `None` unless the last answer was a failure.
-    backoff_until: Option<Instant>,
-    backoff: Backoff,
 }
 
 impl Scheduler for GroupScheduler {
@@ -501,105 +475,6 @@ impl GroupScheduler {
     }
 }
 
-impl Member {
-    fn new(bit: u64) -> Self {
-        let assigned = Vec::new();
-        let assigned_at = Instant::now();
-        let batch_size = 1;
-        let is_parked_retry = false;
-        let failures = 0;
-        let is_overtaken = false;
-        let handled_by_others = 0;
-        let backoff_until = None;
-        Self {
-            bit,
-            assigned,
-            assigned_at,
-            is_parked_retry,
-            batch_size,
-            failures,
-            rejects_type: false,
-            is_overtaken,
-            handled_by_others,
-            backoff_until,
-            backoff: BACKOFF,
-        }
-    }
-
-    fn is_free(&self) -> bool {
-        self.assigned.is_empty() && self.backoff_until.is_none_or(|until| until <= Instant::now())
-    }
-
-    /// Returns whether the member is expected to be idle soon, because it is neither hanging nor
-    /// backing off after a failed delivery.
-    fn will_be_free_soon(&self) -> bool {
-        !self.backoff.has_failed()
-            && (self.assigned.is_empty()
-                || self.assigned_at.elapsed() < SINGLE_RECORD_STALL_THRESHOLD)
-    }
-
-    /// Returns how long the member may take for its batch before a stall is reported.
-    fn stall_threshold(&self) -> Duration {
-        if self.assigned.len() > 1 { STALL_THRESHOLD } else { SINGLE_RECORD_STALL_THRESHOLD }
-    }
-
-    fn is_late(&self) -> bool {
-        self.assigned_at.elapsed() >= self.stall_threshold()
-    }
-
-    fn has_suspect(&self) -> bool {
-        self.assigned.first().is_some_and(|(_, attempts)| attempts.crashes.is_suspect())
-    }
-
-    /// Returns whether the member's batch is a retry.
-    fn is_retrying(&self) -> bool {
-        self.is_parked_retry
-            || self.assigned.first().is_some_and(|(_, attempts)| attempts.is_repeated())
-    }
-
-    /// Returns whether the member has failed too often for the records to be the cause.
-    fn always_fails(&self) -> bool {
-        self.failures >= MAX_CONSECUTIVE_FAILURES
-    }
-
-    /// Updates the member's failure counts, batch size and backoff from its answer.
-    fn update_health(&mut self, BatchResult { through, failure, elapsed_ms }: &BatchResult) {
-        if *through > 0 {
-            self.backoff.reset();
-            self.failures = 0;
-            (self.is_overtaken, self.handled_by_others) = (false, 0);
-        }
-        self.rejects_type = failure.as_ref().is_some_and(Failure::is_type_rejected);
-        if !self.is_retrying() && failure.as_ref().is_none_or(Failure::counts_as_attempt) {
-            self.failures = self.failures.saturating_add(u32::from(failure.is_some()));
-            // Base the size on the records actually handled, because the rest of the batch was
-            // wasted. A short batch that was handled quickly is no reason to shrink the size.
-            let handled =
-                self.assigned.iter().filter(|(record, _)| record.number <= *through).count();
-            let size = next_batch_size(handled.max(1), *elapsed_ms);
-            let kept_up = handled == self.assigned.len() && size >= handled;
-            self.batch_size = if kept_up { size.max(self.batch_size) } else { size };
-        }
-        self.backoff_until =
-            failure.as_ref().map(|failure| Instant::now() + self.backoff_delay(failure));
-    }
-
-    /// Returns the member's backoff after a failure.
-    ///
-    /// If the failure does not count as an attempt, the backoff grows exponentially. Otherwise, the
-    /// member pauses briefly in two cases. A member that fails on every record, for example without
-    /// its database, must not fail thousands of records per second. A member that is terminating
-    /// would fail on the next record too.
-    fn backoff_delay(&mut self, failure: &Failure) -> Duration {
-        if !failure.counts_as_attempt() {
-            return self.backoff.next_delay();
-        }
-        self.backoff.reset();
-        let should_pause = self.always_fails() || failure.may_have_stopped_actor();
-        if should_pause { MIN_BACKOFF } else { Duration::ZERO }
-    }
-}
-
 /// Sends as many of a batch's records as fit into a message. The result does not cover the other
 /// records, so they return to the queue.
 async fn ask_within_limit(service: &RemoteRef, mut batch: Batch) -> Result<BatchResult, AskError> {
@@ -615,17 +490,10 @@ async fn ask_within_limit(service: &RemoteRef, mut batch: Batch) -> Result<Batch
 const MAY_BE_STUCK: &str = ", and may be stuck on it or on";
 /// The maximum number of additional late members that a stall report names.
 const MAX_LISTED_MEMBERS: usize = 8;
-/// The number of consecutive failures on untried records after which a member backs off after each
-/// failure.
-const MAX_CONSECUTIVE_FAILURES: u32 = 8;
 /// The estimated cost of restarting a member. A singleton restarts after a second.
 const ACTOR_RESTART_COST: Duration = Duration::from_secs(1);
 /// The estimated cost of restarting a member's process. Without a roster, a singleton takes this
 /// long to fail over.
 const PROCESS_RESTART_COST: Duration = Duration::from_secs(20);
-/// The time that a member may spend on a single record before a stall is reported, if other records
-/// are waiting. The limit is longer than for a single follower, because the member does not block
-/// the other records.
-const SINGLE_RECORD_STALL_THRESHOLD: Duration = Duration::from_secs(60);
 /// The interval at which the group's membership is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
