@@ -68,29 +68,29 @@ use crate::common::{Arguments, BoxError};
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
+const SCENARIOS: [&str; 16] = [
+    "commit",
+    "drain",
+    "lateness",
+    "future",
+    "timers",
+    "sql",
+    "once",
+    "tasks",
+    "copy",
+    "indexes",
+    "observe",
+    "pages",
+    "idle",
+    "capacity",
+    "collections",
+    "overload",
+];
+
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
     let arguments = Arguments::read();
-    let scenarios = [
-        "commit",
-        "drain",
-        "lateness",
-        "future",
-        "timers",
-        "sql",
-        "once",
-        "tasks",
-        "copy",
-        "indexes",
-        "observe",
-        "pages",
-        "idle",
-        "capacity",
-        "collections",
-        "overload",
-    ];
-    let wants_all = !scenarios.iter().any(|name| arguments.contains(name));
-    let wants = |name| wants_all || arguments.contains(name);
+    let wants = |name| is_wanted(&arguments, name);
     let size = |default, smoke_test| arguments.workload_size(default, smoke_test).max(1);
     // These scenarios run first, because earlier nodes would affect their measurements of memory.
     if wants("idle") {
@@ -103,7 +103,7 @@ async fn main() -> Result<(), BoxError> {
         overload::run(Duration::from_millis(size(5_000, 20))).await?;
     }
     let needs_server = |name| !["idle", "timers", "overload"].contains(&name) && wants(name);
-    if !scenarios.into_iter().any(needs_server) {
+    if !SCENARIOS.into_iter().any(needs_server) {
         return Ok(());
     }
     // The buffer size is PostgreSQL's default, which the test server would otherwise reduce.
@@ -111,51 +111,71 @@ async fn main() -> Result<(), BoxError> {
         println!("the remaining scenarios are skipped because PostgreSQL is not installed");
         return Ok(());
     };
+    run_with_small_tables(&arguments, &server).await?;
+    // The large tables come last, so that their vacuuming does not disturb the other scenarios.
+    run_with_large_tables(&arguments, &server).await
+}
+
+/// Runs the wanted scenarios that leave only small tables on the server.
+async fn run_with_small_tables(arguments: &Arguments, server: &Postgres) -> Result<(), BoxError> {
+    let wants = |name| is_wanted(arguments, name);
+    let size = |default, smoke_test| arguments.workload_size(default, smoke_test).max(1);
     if wants("commit") {
-        commit::run(&server, Duration::from_millis(size(1_500, 20))).await?;
+        commit::run(server, Duration::from_millis(size(1_500, 20))).await?;
     }
     if wants("capacity") {
-        capacity::run(&server, size(20_000, 100)).await?;
+        capacity::run(server, size(20_000, 100)).await?;
     }
     if wants("lateness") {
-        lateness::run(&server, size(2_500, 50)).await?;
+        lateness::run(server, size(2_500, 50)).await?;
     }
     if wants("sql") {
         let route =
             if arguments.contains("relay") { sql::Route::Relay } else { sql::Route::Direct };
-        sql::run(&server, Duration::from_millis(size(1_000, 20)), route).await?;
+        sql::run(server, Duration::from_millis(size(1_000, 20)), route).await?;
     }
     if wants("once") {
-        once::run(&server, Duration::from_millis(size(1_000, 20))).await?;
+        once::run(server, Duration::from_millis(size(1_000, 20))).await?;
     }
     if wants("tasks") {
-        tasks::run(&server, size(5_000, 50)).await?;
+        tasks::run(server, size(5_000, 50)).await?;
     }
     if wants("indexes") {
-        indexes::run(&server, Duration::from_millis(size(750, 20))).await?;
+        indexes::run(server, Duration::from_millis(size(750, 20))).await?;
     }
     if wants("observe") {
-        observers::run(&server, Duration::from_millis(size(1_000, 20))).await?;
+        observers::run(server, Duration::from_millis(size(1_000, 20))).await?;
     }
-    // The large tables come last, so that their vacuuming does not disturb the other scenarios.
+    Ok(())
+}
+
+/// Runs the wanted scenarios that fill large tables.
+async fn run_with_large_tables(arguments: &Arguments, server: &Postgres) -> Result<(), BoxError> {
+    let wants = |name| is_wanted(arguments, name);
+    let size = |default, smoke_test| arguments.workload_size(default, smoke_test).max(1);
     if wants("pages") {
-        pages::run(&server, size(1_000_000, 2_000)).await?;
+        pages::run(server, size(1_000_000, 2_000)).await?;
     }
     if wants("collections") {
         let round = Duration::from_millis(750 / arguments.divisor());
-        collections::run(&server, size(1_000_000, 1_000), round).await?;
+        collections::run(server, size(1_000_000, 1_000), round).await?;
     }
     if wants("future") {
-        future::run(&server, size(1_000_000, 1_000)).await?;
+        future::run(server, size(1_000_000, 1_000)).await?;
     }
     if wants("copy") {
-        copy::run(&server, size(1_000_000, 1_000)).await?;
+        copy::run(server, size(1_000_000, 1_000)).await?;
     }
     if wants("drain") {
         let cap = if arguments.contains("uncapped") { Duration::MAX } else { DRAIN_CAP };
-        drain::run(&server, size(100_000, 1_000), cap).await?;
+        drain::run(server, size(100_000, 1_000), cap).await?;
     }
     Ok(())
+}
+
+/// Returns whether the arguments name this scenario, or name no scenario at all.
+fn is_wanted(arguments: &Arguments, scenario: &str) -> bool {
+    arguments.contains(scenario) || !SCENARIOS.iter().any(|name| arguments.contains(name))
 }
 
 /// Starts a node that joins the cluster of `seed`, or forms a new cluster.
