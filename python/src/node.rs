@@ -95,26 +95,13 @@ pub(crate) fn start(
 }
 
 fn builder(options: Options) -> Result<NodeBuilder, Failure> {
-    let start_error = |error: &dyn ToString| Failure::new("StartError", error.to_string());
-    // Rust sends a `Result`, `Option` or `Vec` as JSON to a node that lists this name.
-    let names = options.names.into_iter().chain([(format!("json:{MADE_IN_JSON}"), None)]);
-    let registry = CodecRegistry::from_tables(&[]).and_then(|registry| registry.with_names(names));
     let mut builder = tellwire::Node::builder(options.system)
-        .registry(registry.map_err(|error| start_error(&error))?)
+        .registry(registry(options.names)?)
         .replies_in(["messagepack", "json"])
         .health_check(move || options.heartbeat.check())
         .seeds(options.seeds);
     if let Some(preset) = options.preset {
-        builder = builder.preset(match &*preset {
-            "local" => Preset::Local,
-            "lan" => Preset::Lan,
-            "wan" => Preset::Wan,
-            _ => {
-                return Err(start_error(&format!(
-                    "invalid preset `{preset}`; expected `local`, `lan` or `wan`"
-                )));
-            }
-        });
+        builder = builder.preset(parse_preset(&preset)?);
     }
     for (path, value) in &options.settings {
         builder = builder.setting(path, value).map_err(|error| start_error(&error))?;
@@ -157,6 +144,29 @@ fn builder(options: Options) -> Result<NodeBuilder, Failure> {
         Some(prefix) => builder.from_env(&prefix).map_err(|error| start_error(&error)),
         None => Ok(builder),
     }
+}
+
+/// Builds the registry of a node that accepts the given wire names.
+fn registry(names: Vec<(String, Option<u64>)>) -> Result<CodecRegistry, Failure> {
+    // Rust sends a `Result`, `Option` or `Vec` as JSON to a node that lists this name.
+    let names = names.into_iter().chain([(format!("json:{MADE_IN_JSON}"), None)]);
+    let registry = CodecRegistry::from_tables(&[]).and_then(|registry| registry.with_names(names));
+    registry.map_err(|error| start_error(&error))
+}
+
+fn parse_preset(name: &str) -> Result<Preset, Failure> {
+    match name {
+        "local" => Ok(Preset::Local),
+        "lan" => Ok(Preset::Lan),
+        "wan" => Ok(Preset::Wan),
+        _ => {
+            Err(start_error(&format!("invalid preset `{name}`; expected `local`, `lan` or `wan`")))
+        }
+    }
+}
+
+fn start_error(error: &dyn ToString) -> Failure {
+    Failure::new("StartError", error.to_string())
 }
 
 #[pyclass(frozen)]
