@@ -142,29 +142,45 @@ pub(crate) async fn run_turn(
     let result = result.await;
     guard.letter = None;
     let result = result.map_err(|_| "the handler was interrupted".to_owned())?;
-    let commit = result.map_err(|Rollback { error, retry }| {
-        match retry {
+    result.map_err(|rollback| rollback.apply(cx))?.apply(state, rows, cx)
+}
+
+impl Commit {
+    /// Stages the changes to rows and the effects, and replaces the state if it has changed.
+    fn apply(
+        self,
+        state: &mut Encoded,
+        rows: Option<Arc<EncodedRows>>,
+        cx: &mut Context,
+    ) -> Result<(), String> {
+        for collection in &self.overlooked {
+            cx.report_overlooked_rows(collection);
+        }
+        if let Some(rows) = rows.filter(|_| self.effects.is_some()) {
+            rows.stage(cx).map_err(|error| error.to_string())?;
+        }
+        let mut effects = self.effects.unwrap_or_default().into_iter();
+        let staged =
+            CallerTrace::new(self.trace).in_scope(|| effects.try_for_each(|it| it.stage(cx)));
+        staged.map_err(|error| error.to_string())?;
+        if let Some(changed) = self.state {
+            *state = changed;
+            cx.set_index_values(self.index_values);
+        }
+        Ok(())
+    }
+}
+
+impl Rollback {
+    /// Requests the chosen retry, and returns the handler's error.
+    fn apply(self, cx: &mut Context) -> String {
+        match self.retry {
             Retry::WithBackoff => {}
             Retry::After(delay) => cx.retry_after(delay),
             Retry::Never => cx.give_up(),
         }
-        error
-    })?;
-    for collection in &commit.overlooked {
-        cx.report_overlooked_rows(collection);
+        self.error
     }
-    if let Some(rows) = rows.filter(|_| commit.effects.is_some()) {
-        rows.stage(cx).map_err(|error| error.to_string())?;
-    }
-    let mut effects = commit.effects.unwrap_or_default().into_iter();
-    let staged =
-        CallerTrace::new(commit.trace).in_scope(|| effects.try_for_each(|it| it.stage(cx)));
-    staged.map_err(|error| error.to_string())?;
-    if let Some(changed) = commit.state {
-        *state = changed;
-        cx.set_index_values(commit.index_values);
-    }
-    Ok(())
 }
 
 #[pymethods]
