@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from tellwire import _native
 from tellwire._errors import describe
 from tellwire._handlers import Handler
+from tellwire._messages import MESSAGE_CLASSES
 from tellwire._replies import GENERATORS, fail, send_value
 
 if TYPE_CHECKING:
@@ -44,6 +45,9 @@ class Call:
             return False
         if isinstance(result, BaseException):
             raise result
+        # A tell has no reply. Any other result may be a mistake, such as a coroutine.
+        if type(result) in MESSAGE_CLASSES and not self.letter.is_ask:
+            return False
         streamable = GENERATORS if self.handler.is_async else types.GeneratorType
         if isinstance(result, streamable) and self.letter.open_stream(self.node._running):
             return True

@@ -189,3 +189,5 @@ def _prepare_class(cls: Any, local_names: dict[str, Any]) -> Any:
 _by_name: dict[str, Kind] = {}
 _by_type: dict[Any, Kind] = {}
 _by_wire_name: dict[str, tuple[Kind, Format]] = {}
+MESSAGE_CLASSES = _by_type.keys()
+"""A live view of the declared classes, for code that cannot afford a function call."""
