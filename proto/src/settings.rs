@@ -212,8 +212,8 @@ pub struct InboundSettings {
     ///
     /// Default: 64 MiB. Range: at least 64 KiB.
     pub max_held_bytes: usize,
-    /// Whether an overloaded actor or entity refuses asks early, so that it answers the other asks
-    /// in time. The refusals begin only after most asks of its queue have missed their timeouts.
+    /// Whether an overloaded actor or entity sheds asks early, so that it answers the other asks in
+    /// time. Shedding begins only after most asks of its queue have missed their timeouts.
     ///
     /// Default: `true`.
     pub shed_asks: bool,

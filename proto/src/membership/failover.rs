@@ -23,7 +23,7 @@ pub struct FailoverSettings {
     /// Duration of the lease under which singletons and entities run. Failover after a crash takes
     /// 8/7 of this time. While a member answers slowly, the lease grows to five round trips.
     ///
-    /// Default: 700 ms. Range: 100 ms to 1 min.
+    /// Default: 700 ms. Range: 100 ms to 1 min. With a database URL, the lease is at most 10 s.
     pub lease: Duration,
     /// Time after which a member is evicted if it neither answers nor accepts a connection. The
     /// time is raised to the detector's `acceptable_pause`, and to a fixed `downing.stable_after`

@@ -88,8 +88,13 @@ impl FailoverDriver {
     ) -> Self {
         let has_database = core.slots.get::<DirectoryStatus>().is_some();
         let mut config = handle.config;
-        if has_database {
-            config.lease = config.lease.min(MAX_LEASE_WITH_DATABASE);
+        if has_database && config.lease > MAX_LEASE_WITH_DATABASE {
+            tracing::warn!(
+                configured = ?config.lease,
+                used = ?MAX_LEASE_WITH_DATABASE,
+                "`failover.lease` exceeds the maximum for a database URL"
+            );
+            config.lease = MAX_LEASE_WITH_DATABASE;
         }
         // The UID is random, and differs between incarnations.
         let mut machine = Failover::new(now(), core.local(), config, core.local().uid().get());
