@@ -158,7 +158,7 @@ pub(crate) enum Command {
         #[arg(short, long)]
         follow: bool,
     },
-    /// Show each member's message rates, queues and round-trip time, updated every second
+    /// Show each member's message rates, queues, round-trip time and busiest keys, every second
     Top {
         /// Stop after this many seconds
         #[arg(long, value_name = "SECONDS")]
