@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use tellwire::membership::Phase;
+use tellwire::node::Context;
 use tellwire::settings::WhenDowned;
 use tellwire::testkit::{DatabaseConnection, Network, SimulatedDatabase};
 use tellwire::{Node, NodeBuilder, Settings};
@@ -36,6 +37,32 @@ async fn graceful_replacement_of_all_hosts_is_quick_at_any_timing() {
         longest = longest.max(third.time_to_serve().await.max(fourth.time_to_serve().await));
     }
     check("all hosts stop while their replacements start", longest, 2.0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn entities_in_memory_move_to_a_host_that_has_only_just_joined() {
+    for latency in [1, 20, 60, 100] {
+        for step in 0..12 {
+            let site = Site::new(latency).await;
+            let [first, last] = site.cluster().await;
+            first.host_tallies();
+            last.host_tallies();
+            sleep(10 * SECOND).await;
+            assert_eq!(first.add_to_tallies(1).await, TALLIES);
+
+            let first = tokio::spawn(first.stop());
+            sleep(step * SECOND / 6).await;
+            let new = site.start(2).await;
+            new.host_tallies();
+            while last.node.cluster().state().member(&new.node.unique_address()).is_none() {
+                sleep(SECOND / 100).await;
+            }
+            let is_clean = last.stop().await && first.await.unwrap();
+            new.time_to_serve().await;
+            let sum = new.add_to_tallies(0).await;
+            assert_eq!((is_clean, sum), (true, TALLIES), "{latency} ms, step {step}");
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -296,6 +323,25 @@ impl Host {
         self.node.shutdown(20 * SECOND).await.is_clean()
     }
 
+    /// Hosts counters that exist only in memory.
+    fn host_tallies(&self) {
+        let add = async |sum: &mut u64, amount: u64, cx: &mut Context| {
+            *sum += amount;
+            cx.reply(sum)
+        };
+        self.node.entities_with("tally", 0_u64, add).shards(16).start().unwrap();
+    }
+
+    /// Adds `amount` to each tally, and returns the sum of the tallies.
+    async fn add_to_tallies(&self, amount: u64) -> u64 {
+        let mut sum = 0;
+        for key in 0..TALLIES {
+            let tally = self.node.entity("tally", &key.to_string());
+            sum += tally.ask::<u64, u64>(&amount, 30 * SECOND).await.unwrap();
+        }
+        sum
+    }
+
     async fn time_to_serve(&self) -> Duration {
         let began = Instant::now();
         let counter = self.node.entity("counter", "a");
@@ -315,4 +361,5 @@ fn check(event: &str, time: Duration, limit: f64) {
     assert!(time.as_secs_f64() <= limit, "{event}: {time:?}");
 }
 
+const TALLIES: u64 = 20;
 const SECOND: Duration = Duration::from_secs(1);

@@ -41,13 +41,18 @@ impl Kind {
     /// Reports the in-memory states that remain on this node when the node stops hosting the kind.
     pub(crate) fn report_remaining_states(&self, core: &Core, is_in_time: bool) {
         let Some(runtime) = self.runtime() else { return };
-        let has_other_hosts = self.router.routes.read().has_other_hosts(core.address());
-        let reason = match (has_other_hosts, is_in_time) {
-            (false, _) => "this node is their last host",
-            (true, true) => {
-                "no other host can take them over, because its shard count or store differs"
-            }
-            (true, false) => "the handoff timed out; states already in transit may still arrive",
+        let routes = self.router.routes.read();
+        let has_other_hosts = routes.has_other_hosts(core.address());
+        let has_successor = routes.successors(core.address()).next().is_some();
+        drop(routes);
+        let reason = if !has_other_hosts {
+            "this node is their last host"
+        } else if !is_in_time {
+            "the handoff timed out; states already in transit may still arrive"
+        } else if has_successor {
+            "the next host started too late for a handoff; some states may still reach it"
+        } else {
+            "no other host can take them over, because its shard count or store differs"
         };
         // A kind ends with its last host, as a cluster ends with its last member. That loss does
         // not make the shutdown incomplete.

@@ -19,7 +19,7 @@ use crate::address::{Address, UniqueAddress};
 use crate::codec::{Bincode, RemoteMessage};
 use crate::deterministic::{HashMap, watch};
 use crate::diagnostic::{Code, Diagnostic};
-use crate::membership::MemberStatus;
+use crate::membership::{Member, MemberStatus};
 use crate::node::clock::now;
 use crate::node::cluster::Cluster;
 use crate::node::cluster::recently_removed::RecentlyRemoved;
@@ -390,9 +390,15 @@ impl KindRegistry {
     /// Returns the time by which this node will know about any host that has already started
     /// elsewhere.
     pub(crate) fn discovery_deadline(&self, core: &Core) -> Instant {
-        let members = Arc::clone(&self.members.borrow());
-        let has_others = members.view.members.keys().any(|node| node.address() != core.address());
-        now() + if has_others { HOST_PROPAGATION_TIME } else { Duration::ZERO }
+        let state = self.cluster.state();
+        let is_other = |member: &&Member| member.node().address() != core.address();
+        let others = state.members().iter().filter(is_other);
+        let time_to_appear = |member: &Member| match member.status() {
+            MemberStatus::Joining => JOIN_TIME + HOST_PROPAGATION_TIME,
+            MemberStatus::Down => Duration::ZERO,
+            _ => HOST_PROPAGATION_TIME,
+        };
+        now() + others.map(time_to_appear).max().unwrap_or_default()
     }
 
     /// Hands off all local shards that other hosts can take over.
@@ -449,3 +455,5 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 const CLOSE_GRACE: Duration = Duration::from_millis(100);
 /// The time within which members learn of a newly started host.
 const HOST_PROPAGATION_TIME: Duration = Duration::from_secs(1);
+/// The time within which a joining member can host entities, even while another member leaves.
+const JOIN_TIME: Duration = Duration::from_secs(3);
