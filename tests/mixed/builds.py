@@ -14,6 +14,7 @@ TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 # The target directory of `python/check`.
 PYTHON_TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target/python")
 NODE_SOURCE = ROOT / "tests/mixed/node.rs"
+NODE_MODULES = ROOT / "tests/mixed/node"
 
 # The releases share a target directory, so that their common dependencies are compiled once.
 RELEASE_ENVIRONMENT = {
@@ -62,10 +63,11 @@ def current_python() -> Path:
 
 
 def build_release(release: Release) -> Version:
-    """Builds a release, unless its programs were already built from the same `node.rs`."""
+    """Builds a release, unless its programs were already built from the same sources."""
     output = TARGET / "mixed" / f"{release.commit}-programs"
     commands = cargo_commands(release)
-    digest = hashlib.sha256(NODE_SOURCE.read_bytes() + repr(commands).encode()).hexdigest()
+    sources = [path.read_text() for path in (NODE_SOURCE, *sorted(NODE_MODULES.rglob("*.rs")))]
+    digest = hashlib.sha256(repr((sources, commands)).encode()).hexdigest()
     stamp = output / "digest"
     if not stamp.exists() or stamp.read_text() != digest:
         print(f"building {release.commit}", flush=True)
@@ -113,6 +115,10 @@ def compile_programs(source: Path, commands: dict[str, list[str]], output: Path)
     """Copies each program to `output`, because the next release overwrites Cargo's copy."""
     (source / "src/bin").mkdir(exist_ok=True)
     shutil.copy(NODE_SOURCE, source / "src/bin/mixed_node.rs")
+    modules = source / "src/bin" / NODE_MODULES.name
+    shutil.rmtree(modules, ignore_errors=True)
+    # Cargo notices a change only if the copies get new modification times.
+    shutil.copytree(NODE_MODULES, modules, copy_function=shutil.copy)
     # Cargo identifies a workspace member by its name, version and relative path, which are the same
     # in all releases, so Cargo would mistake one release's library for another's. The path of a
     # workspace wrapper is also part of that identity, and does not affect the dependencies.
