@@ -15,6 +15,8 @@
 //! - `--readable-host URL [SEED]` also makes the states readable, and indexes them.
 //! - `--evolving URL [SEED]` hosts an entity whose types differ between the two versions.
 //! - `--client [SEED]…` takes commands as a client of such hosts.
+//! - `--ledger-host URL` hosts the ledger, an application that adopts the newest features.
+//! - `--ledger-client URL NUMBER` puts load on the ledger. Each client needs its own number.
 //! - `--database` runs a PostgreSQL server instead of a node, and prints its URL.
 #![expect(clippy::print_stdout, reason = "the script reads the address")]
 #![allow(deprecated, unexpected_cfgs, reason = "earlier releases compile this code too")]
@@ -22,6 +24,9 @@
 #[cfg(all(feature = "cli", not(lacks = "collections")))]
 #[path = "node/evolving.rs"]
 mod evolving;
+#[cfg(all(feature = "cli", not(lacks = "collections")))]
+#[path = "node/ledger/mod.rs"]
+mod ledger;
 #[path = "node/member.rs"]
 mod member;
 #[cfg(feature = "cli")]
@@ -50,6 +55,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
         }
         #[cfg(all(feature = "cli", not(lacks = "collections")))]
         [mode, url, seeds @ ..] if mode == "--evolving" => evolving::run(url, seeds).await,
+        #[cfg(all(feature = "cli", not(lacks = "collections")))]
+        [mode, url] if mode == "--ledger-host" => ledger::host::run(url).await,
+        #[cfg(all(feature = "cli", not(lacks = "collections")))]
+        [mode, url, number] if mode == "--ledger-client" => {
+            ledger::client::run(url, number.parse()?).await
+        }
         #[cfg(all(feature = "cli", not(lacks = "receipts")))]
         [mode, seeds @ ..] if mode == "--client" => storage::run_client(seeds).await,
         #[cfg(all(feature = "cli", feature = "testkit", unix))]

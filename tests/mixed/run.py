@@ -24,6 +24,7 @@ from typing import Any, Protocol
 
 from builds import DEFAULT_RELEASES, RELEASES, build_new, build_release
 from layouts import LayoutsScenario
+from ledger import LedgerScenario
 from load import LoadScenario
 from membership import MembershipScenario
 from processes import (
@@ -58,6 +59,7 @@ DATABASE_SCENARIOS: list[
     (Capability.ENTITIES, RolloutScenario),
     (Capability.ENTITIES, StatesScenario),
     (Capability.RECEIPTS, LoadScenario),
+    (Capability.COLLECTIONS, LedgerScenario),
 ]
 
 # Exit codes of the command line.
