@@ -15,6 +15,7 @@ use super::rows::{Content, Due};
 use crate::event::Reason;
 use crate::node::actor::staged::{Failure, StoredMessage};
 use crate::node::clock::now;
+use crate::node::peer::reply_to::recorded::Recorder;
 use crate::node::{Context, EntityId, Envelope};
 use crate::service::entity::runtime::actor::BoxFuture;
 use crate::service::entity::runtime::dispatch::activation::ActivationError;
@@ -28,7 +29,7 @@ use crate::service::entity::storage::lifecycle::{
 };
 use crate::service::entity::storage::limit::is_shared_key;
 use crate::service::entity::storage::parked;
-use crate::service::entity::storage::persistence::Cancelled;
+use crate::service::entity::storage::persistence::{Cancelled, Writes};
 use crate::service::entity::storage::request::Requester;
 use crate::service::entity::storage::store_clock::elapsed_ms;
 use crate::store::pending::{DueRows, IMMEDIATE, PARKED, PendingRow, SCHEDULE_NAME};
@@ -352,15 +353,8 @@ impl Task {
         let attempt = requester.as_ref().and_then(|requester| delivery.attempt(requester));
         cx.extension_mut().outcome = outcome;
         cx.extension_mut().attempt.clone_from(&attempt);
-        let success = delivery.life(row, due.recurrence()).after(Event::Success, now);
-        let mut consume = self.access.finish_row(delivery.dispatcher, row, success);
+        let mut consume = self.writes_of_success(delivery, due, now);
         consume.set_cause(token);
-        let lateness = now.saturating_sub(due_since(&row.status));
-        let dispatcher = Arc::clone(delivery.dispatcher);
-        consume.after_commit(move || {
-            dispatcher.counters.delivered.fetch_add(1, Ordering::Relaxed);
-            dispatcher.counters.lateness_ms.fetch_add(lateness, Ordering::Relaxed);
-        });
         let trace = row.attributes.trace.split_first_chunk();
         let trace = trace.map(|(bytes, state)| Trace::read(bytes, state)).unwrap_or_default();
         let recorder = requester.map(|requester| {
@@ -377,21 +371,25 @@ impl Task {
         match self.turn(cx, input).await {
             TurnEnd::Succeeded | TurnEnd::NotCommitted(_) => Ok(None),
             TurnEnd::Failed(failure) => {
-                // An entity's next reply may differ, and its failed turns have no effect.
-                let is_unstorable = recorder.is_some_and(|recorder| recorder.is_unstorable());
-                let kind = match attempt.map(|attempt| *attempt.retry.lock()) {
-                    Some(_) if is_unstorable => FailureKind::Permanent,
-                    Some(Retry::Never) => FailureKind::Permanent,
-                    // Without its own token, the row would derive another one from its new time.
-                    Some(Retry::After(delay)) if row.attributes.token.is_some() => {
-                        FailureKind::Delayed(delay)
-                    }
-                    _ => FailureKind::Handler,
-                };
+                let retry = attempt.map(|attempt| *attempt.retry.lock());
+                let kind = failure_kind(row, retry, recorder.as_deref());
                 Ok(Some(FailedAttempt { failure, kind }))
             }
             TurnEnd::Interrupted => Err(Abandoned),
         }
+    }
+
+    /// Returns the writes that consume a row, for the commit of a turn that succeeds.
+    fn writes_of_success(&self, delivery: &Delivery<'_>, due: &Due, now: u64) -> Writes {
+        let success = delivery.life(&due.row, due.recurrence()).after(Event::Success, now);
+        let mut writes = self.access.finish_row(delivery.dispatcher, &due.row, success);
+        let lateness = now.saturating_sub(due_since(&due.row.status));
+        let dispatcher = Arc::clone(delivery.dispatcher);
+        writes.after_commit(move || {
+            dispatcher.counters.delivered.fetch_add(1, Ordering::Relaxed);
+            dispatcher.counters.lateness_ms.fetch_add(lateness, Ordering::Relaxed);
+        });
+        writes
     }
 
     fn conclude_attempt(&mut self, delivery: &Delivery<'_>, due: &Due, failed: FailedAttempt) {
@@ -442,6 +440,18 @@ impl Task {
             }
         });
         self.stage(None, Change { writes, ..Change::default() });
+    }
+}
+
+/// Decides how a row continues after its handler has failed. Only a task has a `retry`.
+fn failure_kind(row: &PendingRow, retry: Option<Retry>, reply: Option<&Recorder>) -> FailureKind {
+    match retry {
+        // An entity's next reply may differ, and its failed turns have no effect.
+        Some(_) if reply.is_some_and(Recorder::is_unstorable) => FailureKind::Permanent,
+        Some(Retry::Never) => FailureKind::Permanent,
+        // Without its own token, the row would derive another one from its new time.
+        Some(Retry::After(delay)) if row.attributes.token.is_some() => FailureKind::Delayed(delay),
+        _ => FailureKind::Handler,
     }
 }
 
