@@ -13,8 +13,12 @@
 //! is set again after an upgrade or a rollback thus still counts as the same message. For the same
 //! reason, `@format=…` has neither the word `!exact` nor the texts of layouts, which follow as
 //! `@exact` and `@layout=<hash>=<text>`.
+//!
+//! A message with a fallback format begins with that format, which is all that earlier releases
+//! read. Its own format follows as `@actual=…`.
 
 use std::fmt::Write;
+use std::mem;
 
 use crate::codec::format::{
     add_layout_texts, parse, remove_layout_texts, with_exact, without_exact, without_layouts,
@@ -29,13 +33,18 @@ pub(crate) struct Attributes {
     pub(crate) token: Option<u128>,
     /// The sender's trace context, or nothing.
     pub(crate) trace: Vec<u8>,
+    /// The format that earlier releases read instead of the message's own. Neither format may
+    /// contain a space.
+    pub(crate) fallback_format: Option<String>,
 }
 
 impl Attributes {
     /// Returns `format` followed by the attributes.
     pub(super) fn append_to(&self, format: &str) -> String {
         let mut text = without_layouts(format).into_owned();
-        if text != format {
+        if let Some(fallback) = &self.fallback_format {
+            text = format!("{fallback} @actual={format}");
+        } else if text != format {
             _ = write!(text, " @format={}", compared_format(format).replace(' ', SPACE));
             text.extend(parse(format).any(|written| written.is_exact).then_some(" @exact"));
             for (hash, layout) in parse(format).filter_map(|it| it.layout_hash.zip(it.layout_text))
@@ -61,6 +70,9 @@ impl Attributes {
         for word in words {
             match word.split_once('=').unwrap_or((word, "")) {
                 ("format", whole) => format = whole.replace(SPACE, " "),
+                ("actual", actual) => {
+                    attributes.fallback_format = Some(mem::replace(&mut format, actual.to_owned()));
+                }
                 ("exact", _) => format = with_exact(&format),
                 ("layout", layout) => format = with_layout(&format, layout),
                 ("own", _) => attributes.is_own = true,
@@ -102,7 +114,8 @@ mod tests {
     #[test]
     fn attributes_round_trip_and_do_not_disturb_the_format() {
         let format = "bincode:tellwire.v1.u8 0000000000000001";
-        let attributes = Attributes { is_own: true, token: Some(7), trace: vec![0, 255] };
+        let attributes =
+            Attributes { is_own: true, token: Some(7), trace: vec![0, 255], fallback_format: None };
         let text = attributes.append_to(format);
         assert_eq!(text, format!("{format} @own @token={:032x} @trace=00ff", 7));
         assert_eq!(Attributes::split(&format!("{text} @later=1")), (format.to_owned(), attributes));
@@ -111,6 +124,15 @@ mod tests {
         // Earlier releases pass the whole text to the decoder.
         let registry = CodecRegistry::from_tables(&[]).unwrap();
         assert_eq!(format::decode::<u8>(&registry, &text, &[5]), Ok(5));
+    }
+
+    #[test]
+    fn fallback_format_comes_first_and_round_trips() {
+        let fallback_format = Some("bincode:a.v1.Old".to_owned());
+        let attributes = Attributes { fallback_format, ..Attributes::default() };
+        let text = attributes.append_to("bincode:a.v1.New");
+        assert_eq!(text, "bincode:a.v1.Old @actual=bincode:a.v1.New");
+        assert_eq!(Attributes::split(&text), ("bincode:a.v1.New".to_owned(), attributes));
     }
 
     #[test]

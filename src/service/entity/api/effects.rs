@@ -230,10 +230,9 @@ impl Context {
         to: &EntityRef,
         format: &str,
         payload: Vec<u8>,
-        token: Option<u128>,
+        attributes: Attributes,
     ) -> Result<(), EffectError> {
         let status = RowStatus { scheduled: unix_ms(self.now()), ..RowStatus::default() };
-        let attributes = Attributes { token, ..traced() };
         self.post_row(to, PendingRow::post(status, (format.to_owned(), payload), attributes))
     }
 

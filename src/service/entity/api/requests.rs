@@ -44,7 +44,7 @@ impl Context {
         then: &impl RemoteMessage,
     ) -> Result<(), EffectError> {
         let payload = self.encode_request(message, then)?.encode();
-        self.post_internal(to.entity_ref(), request::REQUEST, payload, None)
+        self.post_internal(to.entity_ref(), request::REQUEST, payload, request::traced())
     }
 
     /// Returns the reply to a [request](Self::request), or the output of a
@@ -74,7 +74,7 @@ impl Context {
         request: EncodedRequest,
     ) -> Result<(), EffectError> {
         let payload = self.wrap_encoded(request)?.encode();
-        self.post_internal(to, request::REQUEST, payload, None)
+        self.post_internal(to, request::REQUEST, payload, request::traced())
     }
 
     /// Like [`outcome`](Self::outcome), but does not decode the reply.

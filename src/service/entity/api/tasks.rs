@@ -18,9 +18,11 @@ use crate::node::{Actor, Context, EffectError, Encoded, EntityId, Node, Received
 use crate::service::entity::error::report;
 use crate::service::entity::storage::attempt::Retry;
 use crate::service::entity::storage::limit::Limit;
-use crate::service::entity::storage::request::{CANCEL, Cancellation, Request, TASK};
+use crate::service::entity::storage::request::{
+    CANCEL, Cancellation, REQUEST, Request, TASK, traced,
+};
 use crate::store::WriteOp;
-use crate::store::pending::PendingChange;
+use crate::store::pending::{Attributes, PendingChange};
 use crate::time::unix_ms;
 
 /// A durable step that an entity starts without waiting for it, such as a call to a payment
@@ -199,7 +201,7 @@ impl Context {
     pub fn cancel_task(&mut self, task: TaskId) -> Result<(), EffectError> {
         let runner = self.resolve_entity(&task.kind, &task.key());
         if task.shared_key.is_none() {
-            return self.post_internal(&runner, CANCEL, Vec::new(), None);
+            return self.post_internal(&runner, CANCEL, Vec::new(), traced());
         }
         let cancellation = Cancellation { is_erased: false };
         self.post_row(&runner, cancellation.row(task.token, unix_ms(self.now())))
@@ -247,7 +249,11 @@ impl Context {
     ) -> Result<(), EffectError> {
         let quota = limit.filter(|_| task.shared_key.is_some()).map(|limit| limit.quota);
         let runner = self.resolve_entity(&task.kind, &task.key());
-        self.post_internal(&runner, TASK, Request { quota, ..request }.encode(), Some(task.token))
+        // If an earlier release erased the sender of a task, it would cancel all tasks of the key.
+        // It runs a request in the same way, but an erasure only removes the request's sender.
+        let fallback_format = task.shared_key.as_ref().map(|_| REQUEST.to_owned());
+        let attributes = Attributes { token: Some(task.token), fallback_format, ..traced() };
+        self.post_internal(&runner, TASK, Request { quota, ..request }.encode(), attributes)
     }
 
     /// Counts the tasks of a kind that this turn has started.

@@ -133,6 +133,11 @@ impl Requester {
         Self { kind: ERASED.to_owned(), key, then, accepted }
     }
 
+    /// Returns whether this is the sender that stands in for an erased entity.
+    pub(crate) fn is_erased(&self) -> bool {
+        self.kind == ERASED
+    }
+
     /// Returns the bytes with which all requests and tasks of an entity begin.
     pub(crate) fn prefix(kind: &str, key: &str) -> Vec<u8> {
         encode(&(kind, key))
@@ -162,7 +167,7 @@ impl Requester {
 
     /// Returns the write that posts the outcome at the time `now`.
     pub(crate) fn post(self, result: RequestResult, now: u64, attributes: Attributes) -> WriteOp {
-        if self.kind == ERASED {
+        if self.is_erased() {
             // The cancellation of a reminder that does not exist changes nothing.
             let change = PendingChange::Cancel { name: ERASED.into() };
             return WriteOp::Pending { kind: ERASED.into(), key: ERASED.into(), change };
@@ -190,7 +195,7 @@ impl std::error::Error for GaveUp {}
 /// the same token whenever the request is handled again, as it is after a restore.
 pub(crate) fn outcome_attributes(token: u128, trace: Vec<u8>) -> Attributes {
     let digest = Sha256::new().chain_update(token.to_le_bytes()).chain_update(OUTCOME);
-    Attributes { is_own: false, token: Some(token_of(digest)), trace }
+    Attributes { token: Some(token_of(digest)), trace, ..Attributes::default() }
 }
 
 /// Returns the attributes of a message that is posted in the current trace.

@@ -170,8 +170,10 @@ impl Access {
             tracing::info!(entity = ?self.entity, "deleting a schedule that no host declares");
             return true;
         }
-        // An earlier release has erased the sender of a limited task, whose row is gone.
-        if row.format == request::CANCEL && is_shared_key(&self.entity.key) {
+        // An earlier release has erased the sender of a limited task, which it took for a request.
+        let is_limited = self.runtime.turns.is_task && is_shared_key(&self.entity.key);
+        let sender = || Requester::of(&row.format, &row.message);
+        if is_limited && sender().is_some_and(|sender| sender.is_erased()) {
             return true;
         }
         let is_orphaned = self.runtime.turns.is_task && row.format == OUTCOME;
