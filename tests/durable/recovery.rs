@@ -41,7 +41,7 @@ async fn graceful_replacement_of_all_hosts_is_quick_at_any_timing() {
 
 #[tokio::test(start_paused = true)]
 async fn entities_in_memory_move_to_a_host_that_has_only_just_joined() {
-    for latency in [1, 20, 60, 100] {
+    for latency in [20, 100, 150] {
         for step in 0..12 {
             let site = Site::new(latency).await;
             let [first, last] = site.cluster().await;
@@ -54,15 +54,35 @@ async fn entities_in_memory_move_to_a_host_that_has_only_just_joined() {
             sleep(step * SECOND / 6).await;
             let new = site.start(2).await;
             new.host_tallies();
-            while last.node.cluster().state().member(&new.node.unique_address()).is_none() {
-                sleep(SECOND / 100).await;
-            }
+            last.until_known(&new).await;
             let is_clean = last.stop().await && first.await.unwrap();
             new.time_to_serve().await;
             let sum = new.add_to_tallies(0).await;
             assert_eq!((is_clean, sum), (true, TALLIES), "{latency} ms, step {step}");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_for_a_joining_member_leaves_time_to_drain_the_queues() {
+    let site = Site::new(20).await;
+    let [host] = site.cluster().await;
+    let work = async |_: &mut u64, _: u64, _: &mut Context| sleep(SECOND / 10).await;
+    let kind = host.node.entities_with("worker", 0_u64, work).shards(16).start().unwrap();
+    let worker = host.node.entity("worker", "a");
+    sleep(SECOND).await;
+    worker.tell(&0_u64).unwrap();
+    let new = site.start(1).await;
+    host.until_known(&new).await;
+
+    // The queue grows for as long as the host waits.
+    let began = Instant::now();
+    let stop = tokio::spawn(kind.stop(4 * SECOND));
+    while !stop.is_finished() && worker.tell(&0_u64).is_ok() {
+        sleep(SECOND / 15).await;
+    }
+    stop.await.unwrap();
+    assert!(began.elapsed() < 2 * SECOND, "the stop took {:?}", began.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
@@ -321,6 +341,12 @@ impl Host {
     /// Returns whether the shutdown was clean.
     async fn stop(self) -> bool {
         self.node.shutdown(20 * SECOND).await.is_clean()
+    }
+
+    async fn until_known(&self, other: &Self) {
+        while self.node.cluster().state().member(&other.node.unique_address()).is_none() {
+            sleep(SECOND / 100).await;
+        }
     }
 
     /// Hosts counters that exist only in memory.

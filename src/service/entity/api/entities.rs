@@ -86,7 +86,8 @@ impl Entities {
         if self.runtime.is_some() {
             self.kind.leave(core);
             let kinds: Option<Arc<KindRegistry>> = core.slots.get();
-            let discovery_deadline = kinds.map_or_else(now, |kinds| kinds.discovery_deadline(core));
+            let discovery_deadline =
+                kinds.map_or_else(now, |kinds| kinds.discovery_deadline(core, wait));
             let started_at = now();
             let remaining = || wait.saturating_sub(now() - started_at);
             let kinds = std::slice::from_ref(&self.kind);

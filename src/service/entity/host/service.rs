@@ -388,13 +388,15 @@ impl KindRegistry {
     }
 
     /// Returns the time by which this node will know about any host that has already started
-    /// elsewhere.
-    pub(crate) fn discovery_deadline(&self, core: &Core) -> Instant {
+    /// elsewhere. `limit` is the time for the whole stop.
+    pub(crate) fn discovery_deadline(&self, core: &Core, limit: Duration) -> Instant {
+        // The entities still accept messages during the wait, and need time to drain their queues.
+        let time_to_join = (limit / 4).clamp(HOST_PROPAGATION_TIME, MAX_JOIN_TIME);
         let state = self.cluster.state();
         let is_other = |member: &&Member| member.node().address() != core.address();
         let others = state.members().iter().filter(is_other);
         let time_to_appear = |member: &Member| match member.status() {
-            MemberStatus::Joining => JOIN_TIME + HOST_PROPAGATION_TIME,
+            MemberStatus::Joining => time_to_join,
             MemberStatus::Down => Duration::ZERO,
             _ => HOST_PROPAGATION_TIME,
         };
@@ -412,8 +414,8 @@ impl KindRegistry {
         for kind in &hosted {
             kind.leave(&core);
         }
-        let is_in_time =
-            wait_for_handoffs(&core, &hosted, self.discovery_deadline(&core), limit * 4 / 5).await;
+        let discovery_deadline = self.discovery_deadline(&core, limit);
+        let is_in_time = wait_for_handoffs(&core, &hosted, discovery_deadline, limit * 4 / 5).await;
         let deadline = (started_at + limit * 4 / 5).into();
         for kind in had_shards {
             drop(timeout_at(deadline, kind.wait_for_late_messages(&core)).await);
@@ -455,5 +457,6 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 const CLOSE_GRACE: Duration = Duration::from_millis(100);
 /// The time within which members learn of a newly started host.
 const HOST_PROPAGATION_TIME: Duration = Duration::from_secs(1);
-/// The time within which a joining member can host entities, even while another member leaves.
-const JOIN_TIME: Duration = Duration::from_secs(3);
+/// The time within which a joining member becomes known as a host, even while another member
+/// leaves.
+const MAX_JOIN_TIME: Duration = Duration::from_secs(4);
