@@ -6,8 +6,9 @@
 //! json:shop.v1.Charge @own @token=<32 hexadecimal digits> @trace=<bytes in hexadecimal>
 //! ```
 //!
-//! Earlier releases skip these words, and preserve them when they update a row. The attributes
-//! therefore need no new table or format version, which would prevent a rollback.
+//! Earlier releases skip the words that they do not know, so the attributes need no new table or
+//! format version, which would prevent a rollback. Such a release may drop those words when it
+//! updates a row in a file.
 //!
 //! A format with a layout is written without it, and again in full as `@format=…`. A reminder that
 //! is set again after an upgrade or a rollback thus still counts as the same message. For the same

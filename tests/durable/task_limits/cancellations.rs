@@ -11,7 +11,7 @@ use tellwire::testkit::{Network, SimulatedDatabase};
 use tokio::time::{Instant, sleep};
 
 use super::{Command, Job, Jobs, Log, SECOND, Sender, Site, Step, network_of_one};
-use crate::fixtures::{WAIT, problem};
+use crate::fixtures::{Backend, WAIT, problem, single_node};
 
 #[tokio::test(start_paused = true)]
 async fn steady_cancellations_do_not_stop_the_attempts_of_a_key() {
@@ -113,6 +113,29 @@ async fn cancellation_does_not_hide_that_a_kind_has_no_host() {
     assert_eq!(problem(&node, Code::EntityMessagesOverdue).await, None);
     sleep(60 * SECOND).await;
     assert!(problem(&node, Code::EntityMessagesOverdue).await.is_some());
+}
+
+#[tokio::test]
+async fn tasks_that_an_earlier_release_has_rewritten_keep_their_limit_and_can_be_cancelled() {
+    let Some(database) = Backend::database() else { return };
+    let front = single_node().await;
+    let senders = front.entities_of(|_| Sender).shards(16);
+    senders.persist_in(&database.open().await).start().unwrap();
+    let command = Command::Start(10, Job::new(Step::Hang));
+    front.entity_of::<Sender>("a").ask(&command, WAIT).await.unwrap();
+    front.shutdown(WAIT).await;
+    // A file store of e091f3e drops the attributes that it does not know from each row it updates.
+    database
+        .sql("UPDATE tellwire.pending SET format = regexp_replace(format, ' @actual=[^ ]*', '')");
+
+    let site = Site::new(single_node().await, &database.open().await, 256);
+    site.until_running(1).await;
+    site.send("a", &Command::Cancel(9)).await;
+    let outcomes = site.outcomes("a", 1).await;
+    assert!(outcomes[&9].as_ref().is_some_and(|gave_up| gave_up.is_cancelled));
+    site.senders.erase("a", WAIT).await.unwrap();
+    site.until_running(0).await;
+    assert_eq!(site.log.lock().most_running, 1);
 }
 
 /// A host of tasks and a sender that share only their database. The host receives no notices, as

@@ -85,7 +85,8 @@ impl Access {
     }
 
     fn replacement_of(&self, kind: &str, row: &ListedRow, request: Request) -> PendingRow {
-        if row.format == TASK {
+        // An earlier release may have stored a limited task as a request.
+        if row.format == TASK || request.quota.is_some() {
             let clock = self.runtime.dispatcher.as_ref().map(|dispatcher| &dispatcher.clock);
             let scheduled = clock.map_or(0, |clock| clock.now());
             if let Some(token) = row.attributes.token.filter(|_| is_shared_key(&row.key)) {

@@ -13,7 +13,7 @@ use crate::service::entity::runtime::turns::access::Access;
 use crate::service::entity::runtime::turns::commit::Change;
 use crate::service::entity::storage::lifecycle::Transition;
 use crate::service::entity::storage::persistence::Writes;
-use crate::service::entity::storage::request::{self, Cancellation, TASK};
+use crate::service::entity::storage::request::{self, Cancellation, is_request};
 use crate::store::StoreError;
 use crate::store::pending::{IMMEDIATE, PendingRow};
 use crate::store::pending_listing::{MAX_LISTED, Selection};
@@ -70,7 +70,7 @@ impl Access {
             let mut rows =
                 store.store().session().list_pending(Arc::clone(kind), selection).await?;
             rows.retain(|row| *row.key == **key);
-            for row in rows.iter().filter(|row| row.format == TASK) {
+            for row in rows.iter().filter(|row| is_request(&row.format)) {
                 let Some(token) = row.attributes.token.filter(|token| tokens.remove(token)) else {
                     continue;
                 };

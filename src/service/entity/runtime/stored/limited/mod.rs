@@ -10,6 +10,9 @@
 //! Each attempt is a turn of its own, with its own context and commit. Tasks have no state, so the
 //! turns of one key cannot conflict. Only the key's entity starts attempts and ends cancelled
 //! tasks, so neither can overtake the other.
+//!
+//! Every request under a shared key is a task. Earlier releases read these tasks as requests, and
+//! may have stored them as such.
 
 mod attempt;
 mod cancellations;
@@ -24,7 +27,7 @@ use crate::service::entity::runtime::dispatch::task::Task;
 use crate::service::entity::storage::agenda::{Hold, Rest};
 use crate::service::entity::storage::allowances::Wait;
 use crate::service::entity::storage::lifecycle::{Admission, Lineup};
-use crate::service::entity::storage::request::{CANCEL_ONE, Request, TASK};
+use crate::service::entity::storage::request::{CANCEL_ONE, Request, is_request};
 use crate::store::pending::{DueRows, IMMEDIATE, PendingRow};
 
 /// The due rows of a shared key.
@@ -142,7 +145,7 @@ impl Task {
     ) -> Result<Option<Pause>, Abandoned> {
         let key = ticket.key();
         // Any other row, such as the outcome of a task's own request, only needs a place.
-        let request = (row.format == TASK).then(|| Request::decode(&row.message).ok()).flatten();
+        let request = is_request(&row.format).then(|| Request::decode(&row.message).ok()).flatten();
         let quota = request.and_then(|request| request.quota).unwrap_or_default();
         let now = dispatcher.clock.instant();
         if let Err(wait) = dispatcher.allowances.lock().check((self.access.shard, key), quota, now)
@@ -171,7 +174,7 @@ impl Waiting {
 
     fn is_cancelled(&self, row: &PendingRow) -> bool {
         let names_row = |other: &PendingRow| other.attributes.token == row.attributes.token;
-        row.format == TASK && self.cancellations.iter().any(names_row)
+        is_request(&row.format) && self.cancellations.iter().any(names_row)
     }
 }
 
