@@ -31,8 +31,11 @@ KEYS = [f"key{number}" for number in range(16)]
 # The account that gets the bursts.
 HOT_KEY = "hot"
 ALL_KEYS = [*KEYS, HOT_KEY]
-# A task waits on a new host until its gate is opened there. The last gate is never opened.
-NO_GATE, FIRST_GATE, LAST_GATE = range(3)
+# Two further accounts, which share a limit. Only the check of the erasure looks at them.
+TENANT = ERASED_KEY, NEIGHBOR_KEY = "tenant+erased", "tenant+neighbor"
+# A task waits until its gate, or a later gate, is opened on its host. Old hosts open `OLD_GATE` at
+# their start, and new hosts never do.
+NO_GATE, FIRST_GATE, OLD_GATE, ERASURE_GATE = range(4)
 
 
 class LedgerScenario:
@@ -67,6 +70,7 @@ class LedgerScenario:
             self.new_hosts_limit_tasks_and_shed_load,
             self.limited_tasks_finish_after_their_senders_roll_back,
             self.old_hosts_finish_pending_limited_tasks,
+            self.erasure_by_old_host_spares_other_tasks_of_the_limit,
             self.second_deploy_resumes_publishing_and_limits,
             self.store_agrees_with_callers_and_subscribers,
         ):
@@ -94,9 +98,12 @@ class LedgerScenario:
 
     def limited_tasks_finish_after_their_senders_roll_back(self) -> None:
         # Each account's limit admits two tasks, and the further tasks wait in the store.
-        for gate in (FIRST_GATE, LAST_GATE, LAST_GATE):
+        for gate in (FIRST_GATE, OLD_GATE, OLD_GATE):
             self.held.setdefault(gate, []).extend(self.deposit(self.new_client, gate))
-        require_equal(self.limits_of([*self.held[FIRST_GATE], *self.held[LAST_GATE]]), {True})
+        require_equal(self.limits_of([*self.held[FIRST_GATE], *self.held[OLD_GATE]]), {True})
+        calls = query(self.new_client, f"deposit {ERASURE_GATE} {' '.join(TENANT)}")
+        self.held[ERASURE_GATE] = [Call(**call) for call in calls if call["key"] == NEIGHBOR_KEY]
+        require_equal(self.limits_of(self.held[ERASURE_GATE]), {True})
 
         self.replace_oldest_host(self.old)
         new_host, old_host = self.hosts
@@ -114,9 +121,18 @@ class LedgerScenario:
             raise CheckError("no limited tasks are pending at the rollback")
         with self.burst():
             self.replace_oldest_host(self.old)
-        workers = {row.detail["worker"] for row in self.wait_for_outcomes(LAST_GATE)}
+        workers = {row.detail["worker"] for row in self.wait_for_outcomes(OLD_GATE)}
         require_equal(workers, {"old"})
         self.require_service()
+
+    def erasure_by_old_host_spares_other_tasks_of_the_limit(self) -> None:
+        first_host, _ = self.hosts
+        query(first_host, f"erase {ERASED_KEY}")
+        for host in self.hosts:
+            query(host, f"open {ERASURE_GATE}")
+        eventually(lambda: require_equal(query(first_host, "pending tenant"), 0))
+        self.wait_for_outcomes(ERASURE_GATE)
+        require_equal(self.read(ERASED_KEY).rows, [])
 
     def second_deploy_resumes_publishing_and_limits(self) -> None:
         with self.burst():
@@ -222,6 +238,8 @@ class LedgerScenario:
         """Returns once the host is up, and follows the changes."""
         host = start(version, self.cleanup, "--ledger-host", self.url)
         self.hosts[host] = version
+        if version == self.old:
+            query(host, f"open {OLD_GATE}")
         name = f"the {version.name} host {host.address}"
         self.feeds[host] = Feed(name, reports_gaps=version == self.new)
         return host
@@ -269,7 +287,8 @@ class LedgerScenario:
 
     def collect_feed(self, node: Node) -> Feed:
         feed = self.feeds[node]
-        feed.items += [Row.parse(change) if change else None for change in query(node, "feed")]
+        items = [Row.parse(change) if change else None for change in query(node, "feed")]
+        feed.items += [row for row in items if not row or row.key not in TENANT]
         return feed
 
 

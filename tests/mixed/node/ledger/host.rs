@@ -9,7 +9,7 @@ use tellwire::Node;
 use tellwire::event::Reason;
 use tellwire::membership::ClusterSettings;
 
-use super::{Feed, release};
+use super::{Feed, Gate, release};
 use crate::storage::TIMEOUT;
 
 /// Long enough that a busy machine gets no member evicted.
@@ -42,7 +42,11 @@ pub(crate) async fn run(url: &str) -> Result<(), Box<dyn Error>> {
                 println!("{}", limited.len() + accounts.pending(key).await?.len());
             }
             ["open", gate] => {
-                release::open_gate(&node, gate.parse()?);
+                node.service(|_| Gate::default()).0.send_replace(gate.parse()?);
+                println!("null");
+            }
+            ["erase", key] => {
+                accounts.erase(key, TIMEOUT).await?;
                 println!("null");
             }
             ["stop-accounts"] => {

@@ -20,7 +20,7 @@ use tellwire::BoxError;
 use tellwire::codec::Bincode;
 use tellwire::entity::Collection;
 use tellwire::node::Context;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 
 use self::release::{Account, Settle};
 
@@ -35,7 +35,7 @@ struct Deposit {
     amount: u64,
     /// How long the turn takes, which sets the capacity of the account.
     work: Duration,
-    /// The task waits on a new host until the script has opened this gate. Gate 0 is always open.
+    /// The task waits until the script has opened this gate on its host. Gate 0 is always open.
     gate: u8,
     /// Whether the account refuses the deposit, after the turn has staged all its effects.
     is_invalid: bool,
@@ -90,6 +90,10 @@ struct Change {
 #[derive(Default)]
 struct Feed(Mutex<Vec<Option<Change>>>);
 
+/// The highest gate that is open on this host.
+#[derive(Default)]
+struct Gate(watch::Sender<u8>);
+
 tellwire::remote_messages! {
     table LEDGER, codec = Bincode;
     "mixed.v1.Account" => Account { evolve },
@@ -130,6 +134,13 @@ impl Account {
 impl Entry {
     fn new(amount: u64, event: Event) -> Self {
         Self { amount, host: release::NAME.to_owned(), event }
+    }
+}
+
+impl Gate {
+    async fn pass(&self, gate: u8) -> Result<(), BoxError> {
+        self.0.subscribe().wait_for(|open| *open >= gate).await?;
+        Ok(())
     }
 }
 

@@ -9,10 +9,9 @@ use tellwire::entity::{Entities, EntityId, Limit, Task};
 use tellwire::group::Published;
 use tellwire::node::{Context, Peers};
 use tellwire::{BoxError, Node, NodeBuilder};
-use tokio::sync::watch;
 
 use super::{
-    Change, Declined, Deposit, ENTRIES, Entry, Feed, GROUP, KIND, Receipt, SHARDS, Settled,
+    Change, Declined, Deposit, ENTRIES, Entry, Feed, GROUP, Gate, KIND, Receipt, SHARDS, Settled,
     Settlement,
 };
 
@@ -32,10 +31,6 @@ pub(super) struct Account {
 
 pub(super) struct Settle(Arc<Gate>);
 
-/// The highest gate that is open on this host.
-#[derive(Default)]
-struct Gate(watch::Sender<u8>);
-
 tellwire::protocol! {
     Accounts, trait AccountActor {
         deposit: Deposit => Receipt | Declined,
@@ -48,7 +43,7 @@ pub(super) fn configure_host(builder: NodeBuilder) -> NodeBuilder {
 }
 
 pub(super) fn host_accounts(node: &Node) -> Result<Entities, Box<dyn Error>> {
-    let accounts = node.serve_entities(Accounts, KIND, Account::default());
+    let accounts = node.serve_entities(Accounts, KIND, Account::default()).editable();
     Ok(accounts.shards(SHARDS).persist_in(&node.store()?).collection(ENTRIES).readable().start()?)
 }
 
@@ -70,10 +65,6 @@ pub(super) async fn follow_changes(node: &Node) -> Result<(), Box<dyn Error>> {
         }
     });
     Ok(())
-}
-
-pub(super) fn open_gate(node: &Node, gate: u8) {
-    node.service(|_| Gate::default()).0.send_replace(gate);
 }
 
 impl Account {
@@ -104,7 +95,9 @@ impl Task for Settle {
     type Error = BoxError;
 
     fn limit(_: &Deposit, account: &EntityId) -> Option<Limit> {
-        Some(Limit::per(&account.key).concurrency(2).rate(100, Duration::from_secs(1)))
+        // Accounts whose keys differ only after a `+` share a limit.
+        let tenant = account.key.split('+').next()?;
+        Some(Limit::per(tenant).concurrency(2).rate(100, Duration::from_secs(1)))
     }
 
     async fn run(
@@ -113,7 +106,7 @@ impl Task for Settle {
         _: u128,
         _: &mut Context,
     ) -> Result<Settlement, BoxError> {
-        self.0.0.subscribe().wait_for(|open| *open >= deposit.gate).await?;
+        self.0.pass(deposit.gate).await?;
         Ok(Settlement { amount: deposit.amount, worker: NAME.to_owned() })
     }
 }

@@ -10,7 +10,7 @@ use tellwire::node::Context;
 use tellwire::{BoxError, Node, NodeBuilder};
 
 use super::{
-    Change, Declined, Deposit, ENTRIES, Entry, Feed, GROUP, KIND, Receipt, SHARDS, Settled,
+    Change, Declined, Deposit, ENTRIES, Entry, Feed, GROUP, Gate, KIND, Receipt, SHARDS, Settled,
     Settlement,
 };
 
@@ -23,7 +23,7 @@ pub(super) struct Account {
     pub(super) settled: u64,
 }
 
-pub(super) struct Settle;
+pub(super) struct Settle(Arc<Gate>);
 
 struct Handler;
 
@@ -44,12 +44,13 @@ pub(super) fn configure_host(builder: NodeBuilder) -> NodeBuilder {
 }
 
 pub(super) fn host_accounts(node: &Node) -> Result<Entities, Box<dyn Error>> {
-    let accounts = node.entities_of(|_| Handler).accept::<Deposit>().accept::<Settled>();
+    let accounts = node.entities_of(|_| Handler).accept::<Deposit>().accept::<Settled>().editable();
     Ok(accounts.shards(SHARDS).persist_in(&node.store()?).collection(ENTRIES).readable().start()?)
 }
 
 pub(super) fn host_tasks(node: &Node) -> Result<Entities, Box<dyn Error>> {
-    Ok(node.tasks_of(Settle).shards(SHARDS).persist_in(&node.store()?).start()?)
+    let tasks = node.tasks_of(Settle(node.service(|_| Gate::default())));
+    Ok(tasks.shards(SHARDS).persist_in(&node.store()?).start()?)
 }
 
 /// This release cannot subscribe, but an actor that has joined the group gets the changes as tells.
@@ -61,9 +62,6 @@ pub(super) async fn follow_changes(node: &Node) -> Result<(), Box<dyn Error>> {
     node.group(GROUP).join(actor.path())?;
     Ok(())
 }
-
-/// The tasks of this release wait at no gate.
-pub(super) fn open_gate(_: &Node, _: u8) {}
 
 impl Account {
     pub(super) fn append(&mut self, entry: Entry, cx: &mut Context) -> Result<(), BoxError> {
@@ -113,6 +111,7 @@ impl Task for Settle {
         _: u128,
         _: &mut Context,
     ) -> Result<Settlement, BoxError> {
+        self.0.pass(deposit.gate).await?;
         Ok(Settlement { amount: deposit.amount, worker: NAME.to_owned() })
     }
 }
