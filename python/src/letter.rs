@@ -23,7 +23,7 @@ use crate::turn::Turn;
 /// The envelope of a message.
 #[pyclass(frozen)]
 pub(crate) struct Letter {
-    state: ProcessLocal<Arc<Mutex<State>>>,
+    state: ProcessLocal<Storage>,
     /// The size of the payload, in bytes.
     pub(crate) size: usize,
     /// Present if the message is an ask to a plain actor. The entity service sheds for entities.
@@ -41,6 +41,15 @@ pub(crate) struct Shedder {
 /// A handle that can fail the ask of a letter while Python holds the letter.
 pub(crate) struct WeakLetter(Weak<Mutex<State>>);
 
+/// The place of a letter's state.
+enum Storage {
+    /// The letter of a plain actor has no allocation. Python's thread would have to free it, and
+    /// would contend with the node's thread for the allocator's lock.
+    Inline(Mutex<State>),
+    /// The letter of a turn can have a [`WeakLetter`].
+    Shared(Arc<Mutex<State>>),
+}
+
 struct State {
     /// `None` for a timer, and once the message has been rejected.
     delivery: Option<Delivery<Received>>,
@@ -51,16 +60,21 @@ struct State {
 }
 
 impl Letter {
-    pub(crate) fn new(delivery: Delivery<Received>, turn: Option<Box<Turn>>) -> Self {
+    /// Creates the letter of an entity or a task, and a handle to the letter.
+    pub(crate) fn with_turn(delivery: Delivery<Received>, turn: Box<Turn>) -> (Self, WeakLetter) {
         let size = delivery.message.payload.len();
-        let state = State { delivery: Some(delivery), stream: None, turn };
-        Self { state: ProcessLocal::new(Arc::new(Mutex::new(state))), size, shedder: None }
+        let state = State { delivery: Some(delivery), stream: None, turn: Some(turn) };
+        let state = Arc::new(Mutex::new(state));
+        let weak = WeakLetter(Arc::downgrade(&state));
+        (Self { state: ProcessLocal::new(Storage::Shared(state)), size, shedder: None }, weak)
     }
 
     /// Creates the letter of a plain actor.
     pub(crate) fn shed_by(delivery: Delivery<Received>, shedder: Option<&Arc<Shedder>>) -> Self {
         let shedder = shedder.filter(|_| delivery.envelope.reply.is_some()).cloned();
-        Self { shedder, ..Self::new(delivery, None) }
+        let size = delivery.message.payload.len();
+        let state = State { delivery: Some(delivery), stream: None, turn: None };
+        Self { state: ProcessLocal::new(Storage::Inline(Mutex::new(state))), size, shedder }
     }
 
     /// Returns whether the message is an ask whose caller has stopped waiting.
@@ -71,7 +85,11 @@ impl Letter {
     /// Creates the placeholder for the message of a timer, which stays in Python.
     pub(crate) fn tick() -> Self {
         let state = State { delivery: None, stream: None, turn: None };
-        Self { state: ProcessLocal::new(Arc::new(Mutex::new(state))), size: 0, shedder: None }
+        Self {
+            state: ProcessLocal::new(Storage::Inline(Mutex::new(state))),
+            size: 0,
+            shedder: None,
+        }
     }
 
     /// Takes the format, the manifest and the payload of the message.
@@ -83,17 +101,16 @@ impl Letter {
         }))
     }
 
-    pub(crate) fn downgrade(&self) -> WeakLetter {
-        WeakLetter(self.state.get().map(Arc::downgrade).unwrap_or_default())
-    }
-
     /// Returns whether the letter carries a turn for which its entity no longer waits.
     pub(crate) fn is_abandoned(&self) -> bool {
         self.lock().is_ok_and(|state| state.turn.as_ref().is_some_and(|turn| !turn.is_awaited()))
     }
 
     fn lock(&self) -> PyResult<MutexGuard<'_, State>> {
-        Ok(self.state.get()?.lock())
+        Ok(match self.state.get()? {
+            Storage::Inline(state) => state.lock(),
+            Storage::Shared(state) => state.lock(),
+        })
     }
 
     fn skip_reason(&self) -> Option<Reason> {

@@ -131,9 +131,8 @@ pub(crate) async fn run_turn(
     let mut envelope = Envelope::default();
     envelope.sender = cx.sender().cloned().map(Arc::new);
     envelope.reply = cx.take_reply();
-    let letter = Letter::new(Delivery::new(message, envelope), Some(Box::new(turn)));
-    let mut guard =
-        AbandonGuard { mailbox, letter: Some(letter.downgrade()), awaiting: Some(awaiting) };
+    let (letter, weak) = Letter::with_turn(Delivery::new(message, envelope), Box::new(turn));
+    let mut guard = AbandonGuard { mailbox, letter: Some(weak), awaiting: Some(awaiting) };
     mailbox.push(letter);
     // A stored message must not use up its attempts while other handlers occupy all threads.
     if cx.stored().is_some() {
