@@ -57,7 +57,8 @@ enum Phase {
 
 impl Shedding {
     /// Returns whether [`judge`](Self::judge) can be left out, because the ask runs anyway.
-    #[inline]
+    // If inlined, the clock and its arithmetic would keep the check for a tell from being inlined.
+    #[inline(never)]
     pub(crate) fn is_clear_for(&self, ask: &ReplyTo) -> bool {
         let is_fresh = |deadline: Deadline| !deadline.has_waited_long(now());
         self.0.is_none() && !ask.0.caller.has_cancelled() && ask.0.deadline.is_none_or(is_fresh)
