@@ -251,7 +251,7 @@ async fn hand_over(core: Arc<Core>, accepted: AcceptedLink) {
         }
     };
     let Some(inputs) = &peer.inputs else { return };
-    if inputs.send(Input::Accepted(accepted, Arc::clone(&peer))).await.is_err() {
+    if inputs.send(Input::Accepted(Box::new(accepted), Arc::clone(&peer))).await.is_err() {
         tracing::debug!(
             peer = %peer.address,
             "dropped an accepted link because its association has ended"

@@ -160,7 +160,7 @@ impl Driver {
 
     fn handle_input(&mut self, received: Input) {
         match received {
-            Input::Accepted(accepted, _in_use) => self.handle_accepted(accepted),
+            Input::Accepted(accepted, _in_use) => self.handle_accepted(*accepted),
             Input::Dialled { link, result } => self.handle_dial_result(link, result),
             Input::Control { link, pdu, done } => {
                 self.handle_control(link, pdu);

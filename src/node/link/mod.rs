@@ -162,6 +162,9 @@ impl LinkHandle {
                 expiry::watch_own_certificate(&context)
             );
         };
+        // Boxed, because the task would otherwise reserve the space of each future twice.
+        let (reading, writing, watching) =
+            (Box::pin(reading), Box::pin(writing), Box::pin(watching));
         let task = async {
             tokio::join!(biased; reading, writing, watching);
         };

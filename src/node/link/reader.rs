@@ -44,10 +44,14 @@ enum Next {
 pub(super) async fn read(context: LinkContext, mut read_half: ReadHalf) {
     let closing = context.closing.clone();
     let expiry = LinkExpiry::new(&context);
-    // Biased: a closed link must not deliver anything more.
-    let error = tokio::select! { biased;
-        () = cancelled(&closing) => None,
-        error = Reader::new(&context, &mut read_half).run() => Some(error),
+    let error = {
+        // `run` only borrows the reader, because the task would reserve space for each move of it.
+        let mut reader = Reader::new(&context, &mut read_half);
+        // Biased: a closed link must not deliver anything more.
+        tokio::select! { biased;
+            () = cancelled(&closing) => None,
+            error = reader.run() => Some(error),
+        }
     };
     match error {
         Some(error) => {
@@ -79,9 +83,9 @@ impl<'a> Reader<'a> {
     }
 
     /// Runs until the link ends, and returns the reason.
-    async fn run(mut self) -> LinkError {
+    async fn run(&mut self) -> LinkError {
         loop {
-            let Self { context, read_half, .. } = &mut self;
+            let Self { context, read_half, .. } = self;
             read_half.check_activation(&context.core, &context.peer, context.link);
             let next = match self.dispatch() {
                 Ok(pause) => self.handle_pause(pause).await,

@@ -23,8 +23,9 @@ use crate::wire::FrameDecoder;
 #[derive(Debug)]
 pub(crate) enum Input {
     /// The peer dialed this node and sent a `Hello`. The `Peer` reference prevents eviction until
-    /// the link keeps the peer in use.
-    Accepted(AcceptedLink, Arc<Peer>),
+    /// the link keeps the peer in use. The link is boxed, because even an idle peer's channel has
+    /// space for 32 inputs.
+    Accepted(Box<AcceptedLink>, Arc<Peer>),
     /// A dial has succeeded or failed.
     Dialled { link: LinkId, result: Result<Link, DialError> },
     /// A link received a control PDU. `done` is dropped once the PDU has been handled.
