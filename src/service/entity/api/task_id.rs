@@ -94,8 +94,8 @@ impl TaskIds {
 }
 
 impl TaskId {
-    /// Returns the token that [`Task::run`] receives. A compensation can use the token to name a
-    /// call whose response was lost.
+    /// Returns the token that [`Task::run`](super::tasks::Task::run) receives. A compensation can
+    /// use the token to name a call whose response was lost.
     #[must_use]
     pub fn token(&self) -> u128 {
         self.token
