@@ -22,9 +22,12 @@ def peak_memory(pid: int) -> int:
 def test_backpressure_bounds_the_memory_of_a_slow_actor(programs: Programs) -> None:
     worker = programs.python("worker.py")
     address = worker.line("tcp://")
+    # Most of an idle worker's memory is the library's code, whose resident size varies by machine.
+    idle = peak_memory(worker.process.pid)
     teller = programs.rust("tell", f"{address}/user/slow", "4000", "45000")
     teller.line("tells/s")
-    assert peak_memory(worker.process.pid) < 100
+    # The messages take 180 MB in total.
+    assert peak_memory(worker.process.pid) - idle < 50
 
 
 class Stubborn:
