@@ -45,13 +45,15 @@ pub(crate) struct Entry {
     /// The cluster of which the process is a member.
     pub(crate) cluster: Option<String>,
     pub(crate) is_client: bool,
+    /// Whether the entry was renewed within [`RUNNING_FOR`]. [`Directory::renew`] ignores this.
+    pub(crate) is_recent: bool,
 }
 
 /// The result of [`Directory::list`].
 #[cfg(feature = "postgres")]
 #[derive(Debug)]
 pub(crate) struct Listing {
-    /// A hash of the keys, which is never empty.
+    /// A hash of the keys and of which entries are recent. Never empty.
     pub(crate) version: Vec<u8>,
     pub(crate) entries: Vec<Entry>,
 }

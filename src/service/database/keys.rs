@@ -4,6 +4,10 @@
 //! It looks up a key that is newer than the copy, and asks the linked members if the database does
 //! not answer. A key is revoked once its row has been absent from several answers in a row. A
 //! running process restores its row sooner, and an outage restarts the count.
+//!
+//! Any row preserves a known key, but only a recent row introduces a key, because an older row may
+//! come from a backup that predates the key's revocation. The members vouch for a process that
+//! cannot renew its row.
 
 mod batches;
 mod table;
@@ -80,7 +84,7 @@ impl KnownKeys {
     async fn run(&self, own: &Entry, members: &dyn Members) {
         tokio::join!(biased;
             self.keep_current(own, members),
-            self.database_lookups.run(|keys| self.learn(Filter::Keys(keys))),
+            self.database_lookups.run(|keys| self.learn_keys(keys)),
             self.member_lookups.run(|keys| self.learn_from(members, keys)),
         );
     }
@@ -108,7 +112,8 @@ impl KnownKeys {
         let request = self.directory.list(own, listing.version.clone(), clients);
         let Ok(Ok(changed)) = timeout(REQUEST_TIMEOUT, request).await else { return false };
         if let Some(changed) = changed {
-            *listing = LastListing { version: changed.version, keys: self.add(changed.entries) };
+            let keys = self.add(changed.entries, |entry| entry.is_recent);
+            *listing = LastListing { version: changed.version, keys };
         }
         // While this process cannot restore its own row, the others may be unable to as well.
         listing.keys.contains(&own.key) && listing.keys.len() < MAX_LISTED
@@ -144,26 +149,37 @@ impl KnownKeys {
                 continue;
             }
             let addresses = new.iter().map(|node| node.address().to_string()).collect();
-            if self.learn(Filter::Addresses(addresses)).await.is_ok() {
+            if let Ok(entries) = self.select(Filter::Addresses(addresses)).await {
+                // A member is not revoked, even if it cannot renew its row.
+                self.add(entries, |_| true);
                 learned.extend(new);
             }
             sleep(RETRY_INTERVAL).await;
         }
     }
 
-    /// Reads rows, and returns their keys.
-    async fn learn(&self, filter: Filter) -> Result<KeySet, String> {
-        let entries = timeout(REQUEST_TIMEOUT, self.directory.select(&self.system, filter)).await;
-        let entries = entries.map_err(|_| NO_ANSWER)?.map_err(|error| error.to_string())?;
-        Ok(Arc::new(self.add(entries)))
+    /// Looks up keys, and returns those that have rows.
+    async fn learn_keys(&self, keys: Vec<Key>) -> Result<KeySet, String> {
+        let entries = self.select(Filter::Keys(keys)).await?;
+        Ok(Arc::new(self.add(entries, |entry| entry.is_recent)))
     }
 
-    /// Accepts the keys of rows, and returns these keys.
-    fn add(&self, entries: Vec<Entry>) -> HashSet<Key> {
+    async fn select(&self, filter: Filter) -> Result<Vec<Entry>, String> {
+        let entries = timeout(REQUEST_TIMEOUT, self.directory.select(&self.system, filter)).await;
+        entries.map_err(|_| NO_ANSWER)?.map_err(|error| error.to_string())
+    }
+
+    /// Confirms the known keys among `entries`, and accepts the new keys whose entries satisfy
+    /// `may_introduce`. Returns the keys of all entries.
+    fn add(&self, entries: Vec<Entry>, may_introduce: fn(&Entry) -> bool) -> HashSet<Key> {
         let mut table = self.table.lock();
         let mut keys = HashSet::default();
-        for Entry { key, address, is_client, .. } in entries {
-            table.insert(&key, Owner { address, is_client });
+        for entry in entries {
+            let is_accepted = may_introduce(&entry) || table.contains(&entry.key);
+            let Entry { key, address, is_client, .. } = entry;
+            if is_accepted {
+                table.insert(&key, Owner { address, is_client });
+            }
             keys.insert(key);
         }
         keys
@@ -211,6 +227,11 @@ impl KnownKeys {
         let in_database = async {
             loop {
                 match self.database_lookups.ask(vec![key.clone()]).await {
+                    Some(Ok(listed))
+                        if listed.contains(key) && !self.table.lock().contains(key) =>
+                    {
+                        OUTDATED.clone_into(&mut failure);
+                    }
                     Some(Ok(_)) => return,
                     Some(Err(error)) => failure = error,
                     None => "too many links are waiting for a lookup".clone_into(&mut failure),
@@ -274,6 +295,7 @@ impl KeyOwners for KnownKeys {
 debug_by!(KnownKeys, |keys| system: keys.system);
 
 const NO_ANSWER: &str = "the database does not answer";
+const OUTDATED: &str = "the peer's row in the database is outdated or invalid";
 /// How long a link waits for a lookup: longer than a liveness probe watches its connection, and
 /// shorter than the default timeout of a handshake.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(4);

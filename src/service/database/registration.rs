@@ -63,6 +63,7 @@ impl Registration {
             address: core.address().to_string(),
             cluster: None,
             is_client: core.address().is_nowhere(),
+            is_recent: true,
         };
         let directory = self.directory;
         directory.renew(entry.clone()).await?;

@@ -35,19 +35,20 @@ impl Directory for Arc<PostgresBackend> {
 
     async fn select(&self, system: &str, filter: Filter) -> Result<Vec<Entry>, StoreError> {
         let mut args = vec![Arg::text(system)];
+        let (columns, is_running) = (columns(), is_running());
         let own = "FROM tellwire.nodes WHERE system = $1";
         let sql = match filter {
             Filter::Running => {
-                format!("SELECT {COLUMNS} {own} AND {} {ORDER} LIMIT {MAX_RUNNING}", is_running())
+                format!("SELECT {columns} {own} AND {is_running} {ORDER} LIMIT {MAX_RUNNING}")
             }
             Filter::Keys(keys) => {
                 args.push(Arg::messages(keys));
-                format!("SELECT {COLUMNS} {own} AND key = ANY($2) {ORDER}")
+                format!("SELECT {columns} {own} AND key = ANY($2) {ORDER}")
             }
             Filter::Addresses(addresses) => {
                 args.push(Arg::texts(addresses));
                 format!(
-                    "SELECT {COLUMNS} FROM (SELECT DISTINCT ON (address) * {own} \
+                    "SELECT {columns} FROM (SELECT DISTINCT ON (address) * {own} \
                      AND address = ANY($2) ORDER BY address, {AGE}) latest {ORDER}"
                 )
             }
@@ -61,16 +62,17 @@ impl Directory for Arc<PostgresBackend> {
         version: Vec<u8>,
         clients: Vec<Vec<u8>>,
     ) -> Result<Option<Listing>, StoreError> {
+        let columns = columns();
         // An empty or unchanged listing yields one row, which has only the version.
         let sql = format!(
             "WITH kept AS (UPDATE tellwire.nodes SET renewed = clock_timestamp() WHERE key IN (\
              SELECT key FROM tellwire.nodes WHERE system = $1 AND is_client AND key = ANY($5) \
              FOR UPDATE SKIP LOCKED)), \
-             listed AS (SELECT {COLUMNS} FROM tellwire.nodes WHERE system = $1 \
+             listed AS (SELECT {columns} FROM tellwire.nodes WHERE system = $1 \
              AND (key = $2 OR NOT (is_client AND $3)) ORDER BY key LIMIT {MAX_LISTED}), \
-             digest AS (SELECT sha256(coalesce(string_agg(key, ''::bytea ORDER BY key), '')) \
-             AS version FROM listed) \
-             SELECT {COLUMNS}, version FROM digest LEFT JOIN listed ON version <> $4 ORDER BY key"
+             digest AS (SELECT sha256(coalesce(string_agg(key || boolsend(is_recent), \
+             ''::bytea ORDER BY key), '')) AS version FROM listed) \
+             SELECT listed.*, version FROM digest LEFT JOIN listed ON version <> $4 ORDER BY key"
         );
         let args = vec![
             Arg::text(reader.system.as_str()),
@@ -80,7 +82,7 @@ impl Directory for Arc<PostgresBackend> {
             Arg::messages(clients),
         ];
         let rows = self.call_once(sql, args).await?;
-        let current = rows.first().map(|row| row.get::<_, Vec<u8>>(5));
+        let current = rows.first().map(|row| row.get::<_, Vec<u8>>(6));
         let listed = rows.iter().filter(|row| row.get::<_, Option<&[u8]>>(0).is_some());
         let entries = listed.map(parse_entry).collect();
         Ok(current
@@ -127,8 +129,17 @@ impl PostgresBackend {
     }
 }
 
+fn is_recent() -> String {
+    format!("{AGE} <= {}", RUNNING_FOR.as_secs())
+}
+
 fn is_running() -> String {
-    format!("NOT is_client AND {AGE} <= {}", RUNNING_FOR.as_secs())
+    format!("NOT is_client AND {}", is_recent())
+}
+
+/// Returns the columns that [`parse_entry`] reads.
+fn columns() -> String {
+    format!("key, system, address, cluster, is_client, {} AS is_recent", is_recent())
 }
 
 fn parse_entry(row: &Row) -> Entry {
@@ -138,10 +149,10 @@ fn parse_entry(row: &Row) -> Entry {
         address: row.get(2),
         cluster: row.get(3),
         is_client: row.get(4),
+        is_recent: row.get(5),
     }
 }
 
-const COLUMNS: &str = "key, system, address, cluster, is_client";
 const ORDER: &str = "ORDER BY cluster IS NULL, address COLLATE \"C\", key";
 /// The seconds since a row's renewal. A time in the future, as after a step of the server's clock,
 /// must not keep the row of a dead process fresh.

@@ -80,7 +80,7 @@ fn select(table: &DirectoryTable, system: &str, filter: &Filter) -> Vec<Entry> {
             (addresses.iter().filter_map(latest_at).collect(), usize::MAX)
         }
     };
-    let mut entries: Vec<_> = rows.into_iter().map(|(entry, _)| entry.clone()).collect();
+    let mut entries: Vec<_> = rows.into_iter().map(read).collect();
     entries.sort_by_key(|entry| (entry.cluster.is_none(), entry.address.clone()));
     entries.truncate(limit);
     entries
@@ -89,17 +89,23 @@ fn select(table: &DirectoryTable, system: &str, filter: &Filter) -> Vec<Entry> {
 #[cfg(feature = "postgres")]
 fn list(table: &mut DirectoryTable, reader: &Entry, clients: &[Vec<u8>]) -> Listing {
     let mut entries = Vec::new();
-    for (entry, renewed) in table.values_mut().filter(|(entry, _)| entry.system == reader.system) {
+    for row in table.values_mut().filter(|(entry, _)| entry.system == reader.system) {
+        let entry = read(row);
         if entry.is_client && clients.contains(&entry.key) {
-            *renewed = Instant::now();
+            row.1 = Instant::now();
         }
         if entry.key == reader.key || !(entry.is_client && reader.is_client) {
-            entries.push(entry.clone());
+            entries.push(entry);
         }
     }
     entries.truncate(MAX_LISTED);
-    let hash = crate::hash::fnv1a(entries.iter().flat_map(|entry| entry.key.iter().copied()));
+    let bytes = entries.iter().flat_map(|it| it.key.iter().copied().chain([it.is_recent.into()]));
+    let hash = crate::hash::fnv1a(bytes);
     Listing { version: hash.to_be_bytes().to_vec(), entries }
+}
+
+fn read((entry, renewed): &(Entry, Instant)) -> Entry {
+    Entry { is_recent: renewed.elapsed() <= RUNNING_FOR, ..entry.clone() }
 }
 
 fn is_running((entry, renewed): &(Entry, Instant)) -> bool {

@@ -27,7 +27,8 @@ async fn answers(store: &Store) -> Vec<(Vec<Entry>, Vec<String>)> {
         let key = vec![0, rng.u8(..12)];
         let address = format!("tls://{system}@{}:1", rng.choice(['a', 'B', 'c']).unwrap());
         let cluster = rng.bool().then(|| "cluster".to_owned());
-        let entry = Entry { key, system: system.into(), address, cluster, is_client: rng.bool() };
+        let (is_client, is_recent) = (rng.bool(), true);
+        let entry = Entry { key, system: system.into(), address, cluster, is_client, is_recent };
         match rng.u8(..6) {
             0 => directory.remove(entry.key.clone()).await.unwrap(),
             1 => directory.remove_stale(system, Vec::new()).await.unwrap(),

@@ -184,6 +184,18 @@ async fn unlisted_key_and_key_of_another_system_are_refused() {
     }
 }
 
+/// The row of a revoked process is at least 30 s old when a restore brings it back.
+#[tokio::test]
+async fn row_from_a_backup_admits_nobody() {
+    let Some(url) = database() else { return };
+    let log = Log::start();
+    let member = member_and_changed_rows(&url, "NEW.renewed := now() - interval '30 s'").await;
+    let revoked = builder(&url).client().start().await.unwrap();
+    let echo = revoked.resolve(member.path("/user/echo").unwrap()).unwrap();
+    assert!(echo.ask::<u64, u64>(&1, Duration::from_secs(6)).await.is_err());
+    until("the refusal", || log.text().contains("row in the database is outdated")).await;
+}
+
 #[tokio::test]
 async fn plain_tcp_does_not_bypass_the_keys() {
     let Some(url) = database() else { return };

@@ -51,6 +51,10 @@ impl KeyTable {
         }
     }
 
+    pub(super) fn contains(&self, key: &[u8]) -> bool {
+        self.keys.contains_key(key)
+    }
+
     /// Returns the owner of an accepted key, and records that a link uses the key.
     pub(super) fn present(&mut self, key: &[u8]) -> Option<&Owner> {
         let accepted = self.keys.get_mut(key)?;

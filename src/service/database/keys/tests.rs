@@ -42,6 +42,7 @@ impl Process {
             address: format!("tls://Shop@{name}:1"),
             cluster: None,
             is_client: name.starts_with("client"),
+            is_recent: true,
         };
         let process = Self { keys: Arc::new(KnownKeys::new(directory, "Shop")), connection, entry };
         process.renew().await;
@@ -106,6 +107,31 @@ async fn key_is_revoked_once_its_row_stays_absent() {
         assert_eq!(member.identify(&evicted).await.err(), Some(LinkErrorKind::Authentication));
         evicted.renew().await;
         assert!(member.identify(&evicted).await.is_ok());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn old_row_admits_only_a_key_for_which_a_member_vouches() {
+    for name in ["bob", "client"] {
+        let database = SimulatedDatabase::new();
+        let silent = Process::start(&database, name, None).await;
+        let witness = Process::start(&database, "ada", None).await;
+        sleep(30 * SECOND).await;
+
+        // After a restore, no process knows the key.
+        let first = Process::start(&database, "cy", None).await;
+        let second = Process::start(&database, "dee", Some(&first)).await;
+        for process in [&first, &second] {
+            assert_eq!(process.identify(&silent).await.err(), Some(LinkErrorKind::Other));
+        }
+
+        let newcomer = Process::start(&database, "eve", Some(&witness)).await;
+        assert!(stays_valid(&newcomer.identify(&silent).await.unwrap(), 600).await);
+
+        silent.renew().await;
+        sleep(RENEW_INTERVAL + SECOND).await;
+        first.connection.cut();
+        assert!(first.identify(&silent).await.is_ok(), "the listing has introduced the key");
     }
 }
 
