@@ -84,7 +84,7 @@ impl KnownKeys {
     async fn run(&self, own: &Entry, members: &dyn Members) {
         tokio::join!(biased;
             self.keep_current(own, members),
-            self.database_lookups.run(|keys| self.learn_keys(keys)),
+            self.database_lookups.run(|keys| self.learn(Filter::Keys(keys))),
             self.member_lookups.run(|keys| self.learn_from(members, keys)),
         );
     }
@@ -112,8 +112,7 @@ impl KnownKeys {
         let request = self.directory.list(own, listing.version.clone(), clients);
         let Ok(Ok(changed)) = timeout(REQUEST_TIMEOUT, request).await else { return false };
         if let Some(changed) = changed {
-            let keys = self.add(changed.entries, |entry| entry.is_recent);
-            *listing = LastListing { version: changed.version, keys };
+            *listing = LastListing { version: changed.version, keys: self.add(changed.entries) };
         }
         // While this process cannot restore its own row, the others may be unable to as well.
         listing.keys.contains(&own.key) && listing.keys.len() < MAX_LISTED
@@ -149,35 +148,27 @@ impl KnownKeys {
                 continue;
             }
             let addresses = new.iter().map(|node| node.address().to_string()).collect();
-            if let Ok(entries) = self.select(Filter::Addresses(addresses)).await {
-                // A member is not revoked, even if it cannot renew its row.
-                self.add(entries, |_| true);
+            if self.learn(Filter::Addresses(addresses)).await.is_ok() {
                 learned.extend(new);
             }
             sleep(RETRY_INTERVAL).await;
         }
     }
 
-    /// Looks up keys, and returns those that have rows.
-    async fn learn_keys(&self, keys: Vec<Key>) -> Result<KeySet, String> {
-        let entries = self.select(Filter::Keys(keys)).await?;
-        Ok(Arc::new(self.add(entries, |entry| entry.is_recent)))
-    }
-
-    async fn select(&self, filter: Filter) -> Result<Vec<Entry>, String> {
+    /// Reads rows, and returns their keys.
+    async fn learn(&self, filter: Filter) -> Result<KeySet, String> {
         let entries = timeout(REQUEST_TIMEOUT, self.directory.select(&self.system, filter)).await;
-        entries.map_err(|_| NO_ANSWER)?.map_err(|error| error.to_string())
+        let entries = entries.map_err(|_| NO_ANSWER)?.map_err(|error| error.to_string())?;
+        Ok(Arc::new(self.add(entries)))
     }
 
-    /// Confirms the known keys among `entries`, and accepts the new keys whose entries satisfy
-    /// `may_introduce`. Returns the keys of all entries.
-    fn add(&self, entries: Vec<Entry>, may_introduce: fn(&Entry) -> bool) -> HashSet<Key> {
+    /// Confirms the known keys among `entries`, and accepts the new keys of recent entries.
+    /// Returns the keys of all entries.
+    fn add(&self, entries: Vec<Entry>) -> HashSet<Key> {
         let mut table = self.table.lock();
         let mut keys = HashSet::default();
-        for entry in entries {
-            let is_accepted = may_introduce(&entry) || table.contains(&entry.key);
-            let Entry { key, address, is_client, .. } = entry;
-            if is_accepted {
+        for Entry { key, address, is_client, is_recent, .. } in entries {
+            if is_recent || table.contains(&key) {
                 table.insert(&key, Owner { address, is_client });
             }
             keys.insert(key);

@@ -196,6 +196,32 @@ async fn row_from_a_backup_admits_nobody() {
     until("the refusal", || log.text().contains("row in the database is outdated")).await;
 }
 
+/// A member has taken over the address of a revoked process, and has no row with that address.
+#[tokio::test]
+async fn row_from_a_backup_admits_nobody_at_the_address_of_a_member() {
+    let Some(url) = database() else { return };
+    let log = Log::start();
+    let revoked = builder(&url).client().start().await.unwrap();
+    let socket = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    sql(
+        &url,
+        &format!(
+            "CREATE FUNCTION public.change() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
+             IF NEW.is_client THEN NEW.address := 'tls://Shop@{socket}'; \
+             NEW.renewed := now() - interval '30 s'; \
+             ELSE NEW.address := 'tls://Shop@127.0.0.1:1'; END IF; RETURN NEW; END $$; \
+             CREATE TRIGGER change BEFORE INSERT OR UPDATE ON tellwire.nodes FOR EACH ROW \
+             EXECUTE FUNCTION public.change(); UPDATE tellwire.nodes SET renewed = now()"
+        ),
+    );
+    let member = builder(&url).listen(socket.to_string()).start().await.unwrap();
+    member.spawn("/user/echo", async |number: u64, cx: &mut Context| cx.reply(&number)).unwrap();
+    within("the member", member.cluster().when_up()).await.unwrap();
+    let echo = revoked.resolve(member.path("/user/echo").unwrap()).unwrap();
+    assert!(echo.ask::<u64, u64>(&1, Duration::from_secs(6)).await.is_err());
+    until("the refusal", || log.text().contains("row in the database is outdated")).await;
+}
+
 #[tokio::test]
 async fn plain_tcp_does_not_bypass_the_keys() {
     let Some(url) = database() else { return };

@@ -1,4 +1,5 @@
-//! Queries about keys, which a process sends to members when its database does not answer.
+//! Queries about keys, which a process sends to members when its database does not answer or has
+//! only an outdated row.
 //!
 //! Only members are asked, and only over authenticated links. A member can write to the directory,
 //! so its word grants nothing that it could not grant otherwise.
