@@ -18,7 +18,8 @@ pub(crate) trait Directory: Send + Sync + 'static {
     /// Returns up to [`MAX_LISTED`] entries of the reader's system in the order of their keys, or
     /// `None` if the listing still has the given `version`. A client sees no other clients.
     ///
-    /// Also renews the existing entries of the clients with the keys `clients`.
+    /// Also keeps the entries of the clients with the keys `clients` from becoming stale, by
+    /// reducing their age to [`KEPT_AGE`].
     #[cfg(feature = "postgres")]
     async fn list(
         &self,
@@ -70,6 +71,9 @@ pub(crate) enum Filter {
 
 /// How long after a renewal a node counts as running: three intervals.
 pub(crate) const RUNNING_FOR: Duration = Duration::from_secs(15);
+/// Longer than [`RUNNING_FOR`], because only a process itself may make its entry recent.
+#[cfg(feature = "postgres")]
+pub(crate) const KEPT_AGE: Duration = Duration::from_secs(20);
 /// The limit on seeds.
 pub(crate) const MAX_RUNNING: usize = 64;
 /// The limit on a listing, which is several times the limit on peers.

@@ -5,9 +5,9 @@
 //! not answer. A key is revoked once its row has been absent from several answers in a row. A
 //! running process restores its row sooner, and an outage restarts the count.
 //!
-//! Any row preserves a known key, but only a recent row introduces a key, because an older row may
-//! come from a backup that predates the key's revocation. The members vouch for a process that
-//! cannot renew its row.
+//! An outdated row may come from a backup that predates a revocation. Only a recent row therefore
+//! introduces a key, and each process remembers the keys that it has revoked. A process that may
+//! have missed a revocation asks the members about its keys.
 
 mod batches;
 mod table;
@@ -51,10 +51,11 @@ pub(super) struct KnownKeys {
 type Key = Vec<u8>;
 type KeySet = Arc<HashSet<Key>>;
 
-/// The keys in the latest listing of the directory.
+/// The latest listing of the directory.
 #[derive(Default)]
 struct LastListing {
     version: Vec<u8>,
+    entries: Vec<Entry>,
     keys: HashSet<Key>,
 }
 
@@ -96,13 +97,11 @@ impl KnownKeys {
             let next = Instant::now() + RENEW_INTERVAL;
             let clients = if round == 0 { self.table.lock().clients_in_use() } else { Vec::new() };
             let is_current = self.update(&mut listing, own, clients).await;
-            self.table.lock().is_current = is_current;
-            if is_current {
-                self.table.lock().count_absences(|key| !listing.keys.contains(key));
-            } else {
-                let absent = self.absent_according_to(members).await;
-                self.table.lock().count_absences(|key| absent.contains(key));
-            }
+            let rows = is_current.then_some(&listing.keys);
+            let questionable = self.table.lock().compare_with(rows);
+            let absent = self.absent_according_to(members, &questionable).await;
+            let lacks_row = |key: &Key| rows.is_some_and(|rows| !rows.contains(key));
+            self.table.lock().count_absences(|key| lacks_row(key) || absent.contains(key));
             sleep_until(next).await;
         }
     }
@@ -112,23 +111,30 @@ impl KnownKeys {
         let request = self.directory.list(own, listing.version.clone(), clients);
         let Ok(Ok(changed)) = timeout(REQUEST_TIMEOUT, request).await else { return false };
         if let Some(changed) = changed {
-            *listing = LastListing { version: changed.version, keys: self.add(changed.entries) };
+            let keys = changed.entries.iter().map(|entry| entry.key.clone()).collect();
+            *listing = LastListing { version: changed.version, entries: changed.entries, keys };
         }
+        self.table.lock().add_rows(&listing.entries);
         // While this process cannot restore its own row, the others may be unable to as well.
         listing.keys.contains(&own.key) && listing.keys.len() < MAX_LISTED
     }
 
-    /// Returns the keys of open links that a member has found absent from the database.
-    async fn absent_according_to(&self, members: &dyn Members) -> HashSet<Key> {
-        let in_use = self.table.lock().in_use();
+    /// Returns those of `keys` that a member reports as absent, and confirms the listed ones.
+    async fn absent_according_to(&self, members: &dyn Members, keys: &[Key]) -> HashSet<Key> {
         let mut absent = HashSet::default();
-        for keys in in_use.chunks(MAX_QUERY_KEYS) {
+        for keys in keys.chunks(MAX_QUERY_KEYS) {
             let verdicts = members.ask(keys).await;
-            if !verdicts.iter().any(Verdict::is_from_database) {
+            let mut table = self.table.lock();
+            if !table.is_current && !verdicts.iter().any(Verdict::is_from_database) {
                 break;
             }
-            let found = keys.iter().zip(verdicts).filter(|(_, found)| *found == Verdict::Absent);
-            absent.extend(found.map(|(key, _)| key.clone()));
+            for (key, verdict) in keys.iter().zip(verdicts) {
+                match verdict {
+                    Verdict::Absent => drop(absent.insert(key.clone())),
+                    Verdict::Listed(owner) => table.confirm(key, || owner),
+                    Verdict::Remembered(_) | Verdict::Unknown => {}
+                }
+            }
         }
         absent
     }
@@ -159,21 +165,8 @@ impl KnownKeys {
     async fn learn(&self, filter: Filter) -> Result<KeySet, String> {
         let entries = timeout(REQUEST_TIMEOUT, self.directory.select(&self.system, filter)).await;
         let entries = entries.map_err(|_| NO_ANSWER)?.map_err(|error| error.to_string())?;
-        Ok(Arc::new(self.add(entries)))
-    }
-
-    /// Confirms the known keys among `entries`, and accepts the new keys of recent entries.
-    /// Returns the keys of all entries.
-    fn add(&self, entries: Vec<Entry>) -> HashSet<Key> {
-        let mut table = self.table.lock();
-        let mut keys = HashSet::default();
-        for Entry { key, address, is_client, is_recent, .. } in entries {
-            if is_recent || table.contains(&key) {
-                table.insert(&key, Owner { address, is_client });
-            }
-            keys.insert(key);
-        }
-        keys
+        self.table.lock().add_rows(&entries);
+        Ok(Arc::new(entries.into_iter().map(|entry| entry.key).collect()))
     }
 
     /// Accepts the keys for which the members vouch. Returns the keys that need no further lookup.
@@ -184,7 +177,9 @@ impl KnownKeys {
         for (key, verdict) in keys.into_iter().zip(verdicts) {
             match verdict {
                 Verdict::Unknown => continue,
-                Verdict::Remembered(owner) | Verdict::Listed(owner) => table.insert(&key, owner),
+                Verdict::Remembered(_) if table.is_revoked(&key) => continue,
+                Verdict::Remembered(owner) => table.insert(&key, owner),
+                Verdict::Listed(owner) => table.confirm(&key, || owner),
                 Verdict::Absent => {}
             }
             decided.insert(key);
@@ -200,10 +195,11 @@ impl KnownKeys {
             let lookup = timeout(PEER_LOOKUP_TIMEOUT, self.database_lookups.ask(doubtful.clone()));
             listed = lookup.await.ok().flatten().and_then(Result::ok);
         }
-        let is_absent = |key: &Key| {
-            doubtful.contains(key) && listed.as_ref().is_some_and(|all| !all.contains(key))
-        };
         let table = self.table.lock();
+        let is_absent = |key: &Key| {
+            let lacks_valid_row = |rows: &KeySet| !rows.contains(key) || table.is_revoked(key);
+            doubtful.contains(key) && listed.as_ref().is_some_and(lacks_valid_row)
+        };
         let verdict = |key| {
             if table.is_current && is_absent(key) { Verdict::Absent } else { table.verdict(key) }
         };

@@ -11,7 +11,7 @@ use super::PostgresBackend;
 use super::connection::link::Arg;
 use super::writer::closed_error;
 use crate::store::directory::{
-    Directory, Entry, Filter, Listing, MAX_LISTED, MAX_RUNNING, RUNNING_FOR, STALE_AFTER,
+    Directory, Entry, Filter, KEPT_AGE, Listing, MAX_LISTED, MAX_RUNNING, RUNNING_FOR, STALE_AFTER,
 };
 use crate::store::{StoreError, recv_from_thread};
 
@@ -62,12 +62,13 @@ impl Directory for Arc<PostgresBackend> {
         version: Vec<u8>,
         clients: Vec<Vec<u8>>,
     ) -> Result<Option<Listing>, StoreError> {
-        let columns = columns();
+        let (columns, kept_age) = (columns(), KEPT_AGE.as_secs());
         // An empty or unchanged listing yields one row, which has only the version.
         let sql = format!(
-            "WITH kept AS (UPDATE tellwire.nodes SET renewed = clock_timestamp() WHERE key IN (\
+            "WITH kept AS (UPDATE tellwire.nodes \
+             SET renewed = clock_timestamp() - interval '{kept_age} s' WHERE key IN (\
              SELECT key FROM tellwire.nodes WHERE system = $1 AND is_client AND key = ANY($5) \
-             FOR UPDATE SKIP LOCKED)), \
+             AND {AGE} > {kept_age} FOR UPDATE SKIP LOCKED)), \
              listed AS (SELECT {columns} FROM tellwire.nodes WHERE system = $1 \
              AND (key = $2 OR NOT (is_client AND $3)) ORDER BY key LIMIT {MAX_LISTED}), \
              digest AS (SELECT sha256(coalesce(string_agg(key || boolsend(is_recent), \

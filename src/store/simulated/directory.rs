@@ -10,7 +10,7 @@ use super::connection::Connection;
 use crate::store::StoreError;
 use crate::store::directory::{Directory, Entry, Filter, MAX_RUNNING, RUNNING_FOR, STALE_AFTER};
 #[cfg(feature = "postgres")]
-use crate::store::directory::{Listing, MAX_LISTED};
+use crate::store::directory::{KEPT_AGE, Listing, MAX_LISTED};
 
 /// The entries by key, each with the time of its renewal.
 pub(super) type DirectoryTable = BTreeMap<Vec<u8>, (Entry, Instant)>;
@@ -91,8 +91,8 @@ fn list(table: &mut DirectoryTable, reader: &Entry, clients: &[Vec<u8>]) -> List
     let mut entries = Vec::new();
     for row in table.values_mut().filter(|(entry, _)| entry.system == reader.system) {
         let entry = read(row);
-        if entry.is_client && clients.contains(&entry.key) {
-            row.1 = Instant::now();
+        if entry.is_client && clients.contains(&entry.key) && row.1.elapsed() > KEPT_AGE {
+            row.1 = Instant::now() - KEPT_AGE;
         }
         if entry.key == reader.key || !(entry.is_client && reader.is_client) {
             entries.push(entry);

@@ -18,6 +18,31 @@ async fn directory_agrees_with_postgres() {
     assert_eq!(answers(&SimulatedDatabase::new().connect().store()).await, expected);
 }
 
+#[tokio::test]
+async fn listing_keeps_the_row_of_a_client_without_making_it_recent() {
+    let Some(server) = Postgres::start().unwrap() else { return };
+    let url = server.database().unwrap();
+    let store = Store::connect(&url).await.unwrap();
+    let directory = store.session().directory().unwrap();
+    let client = Entry {
+        key: vec![1],
+        system: "Shop".to_owned(),
+        address: "tls://Shop@a:1".to_owned(),
+        cluster: None,
+        is_client: true,
+        is_recent: true,
+    };
+    directory.renew(client.clone()).await.unwrap();
+    for (age, is_recent) in [("0 s", true), ("1 hour", false)] {
+        let sql = format!("UPDATE tellwire.nodes SET renewed = now() - interval '{age}'");
+        server.run(&url, &sql).unwrap();
+        directory.list(&client, Vec::new(), vec![client.key.clone()]).await.unwrap();
+        directory.remove_stale("Shop", Vec::new()).await.unwrap();
+        let rows = directory.select("Shop", Filter::Keys(vec![client.key.clone()])).await.unwrap();
+        assert_eq!(rows, [Entry { is_recent, ..client.clone() }]);
+    }
+}
+
 async fn answers(store: &Store) -> Vec<(Vec<Entry>, Vec<String>)> {
     let directory = store.session().directory().unwrap();
     let mut rng = Rng::with_seed(0);

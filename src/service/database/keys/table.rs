@@ -8,12 +8,15 @@ use tokio::time::Instant;
 use super::Key;
 use super::vouching::Verdict;
 use crate::address::Address;
-use crate::deterministic::HashMap;
-use crate::store::directory::MAX_LISTED;
+use crate::deterministic::{HashMap, HashSet};
+use crate::store::directory::{Entry, MAX_LISTED};
 
 #[derive(Default)]
 pub(super) struct KeyTable {
     keys: HashMap<Key, Accepted>,
+    /// The latest revoked keys, each with the number of earlier revocations.
+    revoked: HashMap<Key, u64>,
+    revocations: u64,
     /// Whether the database has answered the latest request for a listing.
     pub(super) is_current: bool,
 }
@@ -29,6 +32,8 @@ struct Accepted {
     owner: Owner,
     /// The time at which a link last presented the key or checked it again.
     used_at: Option<Instant>,
+    /// The latest time at which the key was known not to be revoked.
+    confirmed_at: Option<Instant>,
     /// The number of consecutive rounds in which the row was found absent.
     absences: u8,
 }
@@ -44,11 +49,55 @@ impl Owner {
 impl KeyTable {
     /// Accepts a key, unless the table is full or the owner's address is invalid.
     pub(super) fn insert(&mut self, key: &[u8], owner: Owner) {
-        if let Some(accepted) = self.keys.get_mut(key) {
-            accepted.absences = 0;
-        } else if self.keys.len() < MAX_LISTED && owner.address.parse::<Address>().is_ok() {
-            self.keys.insert(key.to_vec(), Accepted { owner, used_at: None, absences: 0 });
+        if self.keys.len() < MAX_LISTED && owner.address.parse::<Address>().is_ok() {
+            let accepted = Accepted { owner, used_at: None, confirmed_at: None, absences: 0 };
+            self.keys.entry(key.to_vec()).or_insert(accepted);
         }
+    }
+
+    /// Accepts a key that has a valid row now, even if the key was revoked earlier.
+    pub(super) fn confirm(&mut self, key: &[u8], owner: impl FnOnce() -> Owner) {
+        if !self.contains(key) {
+            self.revoked.remove(key);
+            self.insert(key, owner());
+        }
+        if let Some(accepted) = self.keys.get_mut(key) {
+            accepted.confirmed_at = Some(Instant::now());
+            accepted.absences = 0;
+        }
+    }
+
+    /// Confirms the keys of the recent rows.
+    pub(super) fn add_rows(&mut self, rows: &[Entry]) {
+        for row in rows.iter().filter(|row| row.is_recent) {
+            let owner = || Owner { address: row.address.clone(), is_client: row.is_client };
+            self.confirm(&row.key, owner);
+        }
+    }
+
+    /// Starts a round with the keys that have `rows`, or with `None` if the listing has failed.
+    /// Returns the keys that only the members can judge, with the keys of open links first.
+    ///
+    /// A row extends a confirmation, but does not replace one that has lapsed: in the meantime,
+    /// the row may have been deleted and restored.
+    pub(super) fn compare_with(&mut self, rows: Option<&HashSet<Key>>) -> Vec<Key> {
+        self.is_current = rows.is_some();
+        let mut questionable = Vec::new();
+        for (key, accepted) in &mut self.keys {
+            match rows.map(|rows| rows.contains(key)) {
+                Some(false) => {}
+                Some(true) if accepted.is_confirmed() => {
+                    accepted.confirmed_at = Some(Instant::now());
+                }
+                Some(true) | None => questionable.push((accepted.is_in_use(), key.clone())),
+            }
+        }
+        questionable.sort_by_key(|(is_in_use, _)| !is_in_use);
+        questionable.into_iter().map(|(_, key)| key).collect()
+    }
+
+    pub(super) fn is_revoked(&self, key: &[u8]) -> bool {
+        self.revoked.contains_key(key)
     }
 
     pub(super) fn contains(&self, key: &[u8]) -> bool {
@@ -66,21 +115,19 @@ impl KeyTable {
     pub(super) fn count_absences(&mut self, is_absent: impl Fn(&Key) -> bool) {
         self.keys.retain(|key, accepted| {
             accepted.absences = if is_absent(key) { accepted.absences + 1 } else { 0 };
+            if accepted.absences > MAX_ABSENCES {
+                self.revoked.insert(key.clone(), self.revocations);
+                self.revocations += 1;
+            }
             accepted.absences <= MAX_ABSENCES
         });
-    }
-
-    pub(super) fn in_use(&self) -> Vec<Key> {
-        self.keys_where(Accepted::is_in_use)
+        let oldest = self.revocations.saturating_sub(MAX_REVOKED);
+        self.revoked.retain(|_, number| *number >= oldest);
     }
 
     pub(super) fn clients_in_use(&self) -> Vec<Key> {
-        self.keys_where(|accepted| accepted.owner.is_client && accepted.is_in_use())
-    }
-
-    fn keys_where(&self, filter: fn(&Accepted) -> bool) -> Vec<Key> {
-        let matching = self.keys.iter().filter(|(_, accepted)| filter(accepted));
-        matching.map(|(key, _)| key.clone()).collect()
+        let in_use = self.keys.iter().filter(|(_, it)| it.owner.is_client && it.is_in_use());
+        in_use.map(|(key, _)| key.clone()).collect()
     }
 
     /// Returns those of `keys` that are unknown, or whose rows were absent in the latest round.
@@ -92,7 +139,9 @@ impl KeyTable {
     /// Returns what the table alone says about a key.
     pub(super) fn verdict(&self, key: &Key) -> Verdict {
         match self.keys.get(key).filter(|accepted| accepted.absences == 0) {
-            Some(accepted) if self.is_current => Verdict::Listed(accepted.owner.clone()),
+            Some(accepted) if self.is_current && accepted.is_confirmed() => {
+                Verdict::Listed(accepted.owner.clone())
+            }
             Some(accepted) => Verdict::Remembered(accepted.owner.clone()),
             None => Verdict::Unknown,
         }
@@ -103,10 +152,18 @@ impl Accepted {
     fn is_in_use(&self) -> bool {
         self.used_at.is_some_and(|at| at.elapsed() < IN_USE_FOR)
     }
+
+    fn is_confirmed(&self) -> bool {
+        self.confirmed_at.is_some_and(|at| at.elapsed() < CONFIRMED_FOR)
+    }
 }
 
 /// The rounds for which a key outlives its row, 30 s in all. A process whose connection to the
 /// database has hung needs about half of that to restore its row.
 const MAX_ABSENCES: u8 = 6;
+/// Half the time of a revocation, so that no revocation fits between two confirmations.
+const CONFIRMED_FOR: Duration = Duration::from_secs(15);
+/// The number of revoked keys that a process remembers, including those of stopped processes.
+pub(super) const MAX_REVOKED: u64 = 16_384;
 /// Longer than the interval at which an open link checks its key.
 const IN_USE_FOR: Duration = Duration::from_secs(15);

@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
+use super::table::MAX_REVOKED;
 use super::vouching::{KeyQuery, KeyVerdicts, SERVICE_PATH};
 use super::*;
 use crate::codec::encode;
@@ -16,15 +17,18 @@ struct Process {
     keys: Arc<KnownKeys>,
     connection: DatabaseConnection,
     entry: Entry,
+    neighbor: Arc<Neighbor>,
 }
 
 /// At most one member, which answers without a link.
-struct Neighbor(Option<Arc<KnownKeys>>);
+#[derive(Default)]
+struct Neighbor(Mutex<Option<Arc<KnownKeys>>>);
 
 #[async_trait]
 impl Members for Neighbor {
     async fn ask(&self, keys: &[Key]) -> Vec<Verdict> {
-        match &self.0 {
+        let member = self.0.lock().clone();
+        match member {
             Some(member) => member.judge(keys).await,
             None => vec![Verdict::Unknown; keys.len()],
         }
@@ -44,13 +48,19 @@ impl Process {
             is_client: name.starts_with("client"),
             is_recent: true,
         };
-        let process = Self { keys: Arc::new(KnownKeys::new(directory, "Shop")), connection, entry };
+        let keys = Arc::new(KnownKeys::new(directory, "Shop"));
+        let process = Self { keys, connection, entry, neighbor: Arc::default() };
+        process.set_neighbor(neighbor);
         process.renew().await;
         let keys = Arc::clone(&process.keys);
         let own = process.entry.clone();
-        let neighbor = Neighbor(neighbor.map(|member| Arc::clone(&member.keys)));
-        tokio::spawn(async move { keys.run(&own, &neighbor).await });
+        let neighbor = Arc::clone(&process.neighbor);
+        tokio::spawn(async move { keys.run(&own, &*neighbor).await });
         process
+    }
+
+    fn set_neighbor(&self, neighbor: Option<&Self>) {
+        *self.neighbor.0.lock() = neighbor.map(|member| Arc::clone(&member.keys));
     }
 
     async fn renew(&self) {
@@ -173,6 +183,79 @@ async fn vouched_key_is_revoked_without_the_database() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn key_without_a_link_is_revoked_without_the_database() {
+    let database = SimulatedDatabase::new();
+    let witness = Process::start(&database, "ada", None).await;
+    let member = Process::start(&database, "bob", Some(&witness)).await;
+    let client = Process::start(&database, "client", None).await;
+    sleep(RENEW_INTERVAL + SECOND).await;
+    member.connection.cut();
+    client.delete_row().await;
+    sleep(60 * SECOND).await;
+    assert_eq!(member.identify(&client).await.err(), Some(LinkErrorKind::Authentication));
+}
+
+/// One member sees a revocation, while the other is isolated until a backup has been restored.
+#[tokio::test(start_paused = true)]
+async fn member_that_missed_a_revocation_neither_spreads_nor_keeps_the_key() {
+    for (name, is_linked) in [("cy", false), ("cy", true), ("client", false), ("client", true)] {
+        let database = SimulatedDatabase::new();
+        let revoked = Process::start(&database, name, None).await;
+        let silent = Process::start(&database, "dee", None).await;
+        let isolated = Process::start(&database, "bob", None).await;
+        let witness = Process::start(&database, "ada", Some(&isolated)).await;
+        sleep(RENEW_INTERVAL + SECOND).await;
+        let backup = database.server.checkpoint().unwrap();
+        if is_linked {
+            let link = isolated.identify(&revoked).await.unwrap();
+            tokio::spawn(async move { stays_valid(&link, u64::MAX).await });
+        }
+        isolated.connection.cut();
+        revoked.delete_row().await;
+        sleep(60 * SECOND).await;
+        database.server.revert_to(backup).unwrap();
+
+        assert!(witness.identify(&revoked).await.is_err(), "{name}, before the reconnection");
+        isolated.connection.restore();
+        for _ in 0..90 {
+            sleep(SECOND).await;
+            assert!(witness.identify(&revoked).await.is_err(), "{name}, after the reconnection");
+        }
+        isolated.set_neighbor(Some(&witness));
+        sleep(45 * SECOND).await;
+        for member in [&witness, &isolated] {
+            assert!(member.identify(&revoked).await.is_err(), "{name}, after the partition");
+            assert!(member.identify(&silent).await.is_ok(), "only the deleted key is revoked");
+        }
+        revoked.renew().await;
+        for member in [&witness, &isolated] {
+            assert!(member.identify(&revoked).await.is_ok(), "a renewal ends the revocation");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn process_that_still_lacks_the_database_after_an_outage_keeps_its_key() {
+    for name in ["cy", "client"] {
+        let database = SimulatedDatabase::new();
+        let silent = Process::start(&database, name, None).await;
+        let first = Process::start(&database, "ada", None).await;
+        let second = Process::start(&database, "bob", Some(&first)).await;
+        first.set_neighbor(Some(&second));
+        let link = first.identify(&silent).await.unwrap();
+        sleep(SECOND).await;
+        first.connection.cut();
+        second.connection.cut();
+        assert!(stays_valid(&link, 120).await);
+        first.connection.restore();
+        second.connection.restore();
+        assert!(stays_valid(&link, 120).await);
+        let newcomer = Process::start(&database, "eve", Some(&second)).await;
+        assert!(stays_valid(&newcomer.identify(&silent).await.unwrap(), 120).await);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn linked_client_keeps_its_row_without_the_database() {
     let database = SimulatedDatabase::new();
     let member = Process::start(&database, "ada", None).await;
@@ -215,4 +298,21 @@ fn wire_format_is_stable() {
     encode(&KeyQuery(vec![vec![7]]), &mut bytes).unwrap();
     encode(&KeyVerdicts(verdicts), &mut bytes).unwrap();
     assert_eq!(bytes, b"\x01\x01\x07\x04\0\x01\x01a\x01\x02\x01a\x01\x03");
+}
+
+#[test]
+fn only_the_latest_revocations_are_remembered() {
+    let mut table = KeyTable::default();
+    let key = |number: u64| number.to_be_bytes();
+    for numbers in [0..1, 1..MAX_REVOKED + 1] {
+        for number in numbers {
+            let owner = Owner { address: "tls://Shop@ada:1".to_owned(), is_client: false };
+            table.insert(&key(number), owner);
+        }
+        for _ in 0..7 {
+            table.count_absences(|_| true);
+        }
+    }
+    assert!(!table.is_revoked(&key(0)));
+    assert!((1..=MAX_REVOKED).all(|number| table.is_revoked(&key(number))));
 }

@@ -1,5 +1,4 @@
-//! Queries about keys, which a process sends to members when its database does not answer or has
-//! only an outdated row.
+//! Queries to the members about keys for which the database gives no answer or an outdated row.
 //!
 //! Only members are asked, and only over authenticated links. A member can write to the directory,
 //! so its word grants nothing that it could not grant otherwise.
@@ -47,10 +46,11 @@ pub(super) struct KeyVerdicts(pub(super) Vec<Verdict>);
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Verdict {
     Unknown,
-    /// The member accepts the key, but lacks the database too.
+    /// The member accepts the key, but may have missed a revocation.
     Remembered(Owner),
+    /// The key has a row, and the member has missed no revocation.
     Listed(Owner),
-    /// The database has just answered that the key has no row.
+    /// The key has no row, or only an outdated row that predates a revocation.
     Absent,
 }
 
