@@ -6,7 +6,7 @@ use std::time::Duration;
 use tellwire::diagnostic::Code;
 use tellwire::journal::FollowError;
 use tellwire::membership::downing::DownAll;
-use tellwire::membership::{MemberStatus, Phase};
+use tellwire::membership::{ClusterSettings, MemberStatus, Phase};
 use tellwire::node::{Context, StartError};
 use tellwire::testkit::{DatabaseConnection, Leases, SimulatedDatabase};
 use tellwire::transport::{InProcessNetwork, TcpTransport};
@@ -106,6 +106,10 @@ async fn single_node_waits_only_for_the_leases_of_a_crashed_predecessor() {
 
 #[tokio::test(start_paused = true)]
 async fn service_resumes_after_any_subset_is_replaced_at_new_addresses() {
+    let formation = Duration::from_millis(11_500);
+    // A host may ask just before the cluster forms, and then waits for its promotion.
+    let settings = ClusterSettings::default();
+    let join = settings.join.ask_interval + settings.gossip_interval;
     for subset in 1..8 {
         let site = Site::default();
         let mut survivors = Vec::new();
@@ -119,8 +123,13 @@ async fn service_resumes_after_any_subset_is_replaced_at_new_addresses() {
         while survivors.len() < 3 {
             survivors.push(site.start().await);
         }
-        let time = survivors[2].time_to_serve().await;
-        assert!(time < 13 * SECOND, "{time:?} for the subset {subset:03b}");
+        // The roster's last grant would otherwise let a host answer at once.
+        sleep(SECOND).await;
+        let time = async |host: usize| SECOND + survivors[host].time_to_serve().await;
+        let mut times: [Duration; 3] = tokio::join!(time(0), time(1), time(2)).into();
+        times.sort();
+        let is_in_time = times[0] < formation && times[2] < formation + join;
+        assert!(is_in_time, "{times:?} for the subset {subset:03b}");
     }
 }
 
