@@ -40,6 +40,7 @@ class Release:
 # From the oldest to the newest.
 RELEASES = [
     Release("4cf36c6"),
+    Release("6f853f9"),
     Release("61f13a2", (Capability.ENTITIES,)),
     Release("650af15", (Capability.POSTS,)),
     Release("fb821a0", (Capability.RECEIPTS,)),

@@ -4,8 +4,8 @@
 Each release in turn is the old version, which is built from the git history. The new version is
 built from the working tree. Each command line operates a cluster with nodes of both versions. The
 checks rely on exit codes, JSON keys and addresses, not on wording. Then entity hosts of both
-versions share a database, through deploys and rollbacks. The oldest release has neither a command
-line nor entities, and is tested only as a member.
+versions share a database, through deploys and rollbacks. The two oldest releases have no entities,
+and are tested only as members.
 
 By default, the script uses the oldest release and the two newest. `--all-releases` adds the others.
 With `--build`, the script only builds the releases.
