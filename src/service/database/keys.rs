@@ -7,7 +7,8 @@
 //!
 //! An outdated row may come from a backup that predates a revocation. Only a recent row therefore
 //! introduces a key, and each process remembers the keys that it has revoked. A process that may
-//! have missed a revocation asks the members about its keys.
+//! have missed a revocation asks the members about its keys. All witnesses may have stopped by
+//! then, so a key also expires if nobody confirms it for ten minutes, not counting outages.
 
 mod batches;
 mod table;
@@ -26,7 +27,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use self::batches::Batches;
 use self::table::{KeyTable, Owner};
 pub(in crate::service) use self::vouching::SERVICE;
-use self::vouching::{LinkedMembers, MAX_QUERY_KEYS, Members, Verdict};
+use self::vouching::{KeyVerdicts, LinkedMembers, MAX_QUERY_KEYS, Members, Verdict};
 use crate::deterministic::{HashSet, watch};
 use crate::hash::fnv1a;
 use crate::lease::{RENEW_INTERVAL, REQUEST_TIMEOUT, RETRY_INTERVAL};
@@ -57,6 +58,8 @@ struct LastListing {
     version: Vec<u8>,
     entries: Vec<Entry>,
     keys: HashSet<Key>,
+    /// Whether the row of this process is recent.
+    has_own_row: bool,
 }
 
 impl KnownKeys {
@@ -90,7 +93,7 @@ impl KnownKeys {
         );
     }
 
-    /// Periodically learns the new keys, and revokes the keys whose rows stay absent.
+    /// Periodically learns the new keys, and revokes the keys that stay absent or in doubt.
     async fn keep_current(&self, own: &Entry, members: &dyn Members) {
         let mut listing = LastListing::default();
         for round in (0..ROUNDS_PER_CLIENT_RENEWAL).cycle() {
@@ -102,7 +105,22 @@ impl KnownKeys {
             let absent = self.absent_according_to(members, &questionable).await;
             let lacks_row = |key: &Key| rows.is_some_and(|rows| !rows.contains(key));
             self.table.lock().count_absences(|key| lacks_row(key) || absent.contains(key));
+            if round == 0 {
+                self.report_expiring_keys();
+            }
             sleep_until(next).await;
+        }
+    }
+
+    fn report_expiring_keys(&self) {
+        let addresses = self.table.lock().expiring();
+        if let Some(first) = addresses.iter().min() {
+            tracing::warn!(
+                peers = addresses.len(),
+                first,
+                "peers have not renewed their rows since a database outage or restore; \
+                 their keys expire within 10 minutes unless they reach the database"
+            );
         }
     }
 
@@ -112,27 +130,37 @@ impl KnownKeys {
         let Ok(Ok(changed)) = timeout(REQUEST_TIMEOUT, request).await else { return false };
         if let Some(changed) = changed {
             let keys = changed.entries.iter().map(|entry| entry.key.clone()).collect();
-            *listing = LastListing { version: changed.version, entries: changed.entries, keys };
+            let has_own_row = changed.entries.iter().any(|row| row.is_recent && row.key == own.key);
+            *listing = LastListing {
+                version: changed.version,
+                entries: changed.entries,
+                keys,
+                has_own_row,
+            };
         }
         self.table.lock().add_rows(&listing.entries);
-        // While this process cannot restore its own row, the others may be unable to as well.
-        listing.keys.contains(&own.key) && listing.keys.len() < MAX_LISTED
+        // While this process cannot write its own row, the others may be unable to as well.
+        listing.has_own_row && listing.keys.len() < MAX_LISTED
     }
 
-    /// Returns those of `keys` that a member reports as absent, and confirms the listed ones.
+    /// Returns those of `keys` that a member reports as absent. Confirms the listed keys, and
+    /// doubts all others if this process or a member has the database.
     async fn absent_according_to(&self, members: &dyn Members, keys: &[Key]) -> HashSet<Key> {
         let mut absent = HashSet::default();
         for keys in keys.chunks(MAX_QUERY_KEYS) {
-            let verdicts = members.ask(keys).await;
+            let KeyVerdicts { verdicts, has_database } = members.ask(keys).await;
             let mut table = self.table.lock();
-            if !table.is_current && !verdicts.iter().any(Verdict::is_from_database) {
+            if !table.is_current && !has_database {
                 break;
             }
             for (key, verdict) in keys.iter().zip(verdicts) {
                 match verdict {
-                    Verdict::Absent => drop(absent.insert(key.clone())),
                     Verdict::Listed(owner) => table.confirm(key, || owner),
-                    Verdict::Remembered(_) | Verdict::Unknown => {}
+                    Verdict::Absent => {
+                        absent.insert(key.clone());
+                        table.doubt(key);
+                    }
+                    Verdict::Remembered { .. } | Verdict::Unknown => table.doubt(key),
                 }
             }
         }
@@ -171,14 +199,14 @@ impl KnownKeys {
 
     /// Accepts the keys for which the members vouch. Returns the keys that need no further lookup.
     async fn learn_from(&self, members: &dyn Members, keys: Vec<Key>) -> KeySet {
-        let verdicts = members.ask(&keys).await;
+        let verdicts = members.ask(&keys).await.verdicts;
         let mut table = self.table.lock();
         let mut decided = HashSet::default();
         for (key, verdict) in keys.into_iter().zip(verdicts) {
             match verdict {
                 Verdict::Unknown => continue,
-                Verdict::Remembered(_) if table.is_revoked(&key) => continue,
-                Verdict::Remembered(owner) => table.insert(&key, owner),
+                Verdict::Remembered { .. } if table.is_revoked(&key) => continue,
+                Verdict::Remembered { owner, doubts } => table.insert(&key, owner, doubts),
                 Verdict::Listed(owner) => table.confirm(&key, || owner),
                 Verdict::Absent => {}
             }
@@ -188,22 +216,18 @@ impl KnownKeys {
     }
 
     /// Answers a peer's query from the table and the database. Never asks other members.
-    async fn judge(&self, keys: &[Key]) -> Vec<Verdict> {
-        let doubtful = self.table.lock().doubtful(keys);
+    async fn judge(&self, keys: &[Key]) -> KeyVerdicts {
+        let missing = self.table.lock().missing(keys);
         let mut listed = None;
-        if !doubtful.is_empty() {
-            let lookup = timeout(PEER_LOOKUP_TIMEOUT, self.database_lookups.ask(doubtful.clone()));
+        if !missing.is_empty() {
+            let lookup = timeout(PEER_LOOKUP_TIMEOUT, self.database_lookups.ask(missing.clone()));
             listed = lookup.await.ok().flatten().and_then(Result::ok);
         }
         let table = self.table.lock();
-        let is_absent = |key: &Key| {
+        table.verdicts(keys, |key| {
             let lacks_valid_row = |rows: &KeySet| !rows.contains(key) || table.is_revoked(key);
-            doubtful.contains(key) && listed.as_ref().is_some_and(lacks_valid_row)
-        };
-        let verdict = |key| {
-            if table.is_current && is_absent(key) { Verdict::Absent } else { table.verdict(key) }
-        };
-        keys.iter().map(verdict).collect()
+            missing.contains(key) && listed.as_ref().is_some_and(lacks_valid_row)
+        })
     }
 
     /// Waits until the database or a member has answered for the key. A link that failed at once
@@ -273,7 +297,7 @@ impl KeyOwners for KnownKeys {
             subject: format!("the key {:016x} in the database", fnv1a(key.iter().copied())),
             revalidate: Box::new(move || {
                 let is_revoked = self.table.lock().present(&key).is_none();
-                is_revoked.then(|| "is no longer listed in the database".to_owned())
+                is_revoked.then(|| "no longer has a valid row in the database".to_owned())
             }),
         })
     }

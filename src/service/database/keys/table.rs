@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::Key;
-use super::vouching::Verdict;
+use super::vouching::{KeyVerdicts, Verdict};
 use crate::address::Address;
 use crate::deterministic::{HashMap, HashSet};
 use crate::store::directory::{Entry, MAX_LISTED};
@@ -17,7 +17,7 @@ pub(super) struct KeyTable {
     /// The latest revoked keys, each with the number of earlier revocations.
     revoked: HashMap<Key, u64>,
     revocations: u64,
-    /// Whether the database has answered the latest request for a listing.
+    /// Whether the latest request for a listing has returned a recent row of this process.
     pub(super) is_current: bool,
 }
 
@@ -36,6 +36,8 @@ struct Accepted {
     confirmed_at: Option<Instant>,
     /// The number of consecutive rounds in which the row was found absent.
     absences: u8,
+    /// The number of rounds since the latest confirmation in which the database was available.
+    doubts: u8,
 }
 
 impl Owner {
@@ -48,9 +50,13 @@ impl Owner {
 
 impl KeyTable {
     /// Accepts a key, unless the table is full or the owner's address is invalid.
-    pub(super) fn insert(&mut self, key: &[u8], owner: Owner) {
+    ///
+    /// A key inherits the `doubts` of the member that vouches for it, so that new processes do not
+    /// keep it alive.
+    pub(super) fn insert(&mut self, key: &[u8], owner: Owner, doubts: u8) {
         if self.keys.len() < MAX_LISTED && owner.address.parse::<Address>().is_ok() {
-            let accepted = Accepted { owner, used_at: None, confirmed_at: None, absences: 0 };
+            let accepted =
+                Accepted { owner, used_at: None, confirmed_at: None, absences: 0, doubts };
             self.keys.entry(key.to_vec()).or_insert(accepted);
         }
     }
@@ -59,11 +65,17 @@ impl KeyTable {
     pub(super) fn confirm(&mut self, key: &[u8], owner: impl FnOnce() -> Owner) {
         if !self.contains(key) {
             self.revoked.remove(key);
-            self.insert(key, owner());
+            self.insert(key, owner(), 0);
         }
         if let Some(accepted) = self.keys.get_mut(key) {
-            accepted.confirmed_at = Some(Instant::now());
-            accepted.absences = 0;
+            accepted.confirm();
+        }
+    }
+
+    /// Records a round in which the database was available, but nobody has confirmed the key.
+    pub(super) fn doubt(&mut self, key: &[u8]) {
+        if let Some(accepted) = self.keys.get_mut(key) {
+            accepted.doubt();
         }
     }
 
@@ -85,10 +97,8 @@ impl KeyTable {
         let mut questionable = Vec::new();
         for (key, accepted) in &mut self.keys {
             match rows.map(|rows| rows.contains(key)) {
-                Some(false) => {}
-                Some(true) if accepted.is_confirmed() => {
-                    accepted.confirmed_at = Some(Instant::now());
-                }
+                Some(false) => accepted.doubt(),
+                Some(true) if accepted.is_confirmed() => accepted.confirm(),
                 Some(true) | None => questionable.push((accepted.is_in_use(), key.clone())),
             }
         }
@@ -111,15 +121,16 @@ impl KeyTable {
         Some(&accepted.owner)
     }
 
-    /// Ends a round, and revokes the keys that have been absent for too many rounds.
+    /// Ends a round, and revokes the keys that have been absent or in doubt for too many rounds.
     pub(super) fn count_absences(&mut self, is_absent: impl Fn(&Key) -> bool) {
         self.keys.retain(|key, accepted| {
             accepted.absences = if is_absent(key) { accepted.absences + 1 } else { 0 };
-            if accepted.absences > MAX_ABSENCES {
+            let is_valid = accepted.absences <= MAX_ABSENCES && accepted.doubts <= MAX_DOUBTS;
+            if !is_valid {
                 self.revoked.insert(key.clone(), self.revocations);
                 self.revocations += 1;
             }
-            accepted.absences <= MAX_ABSENCES
+            is_valid
         });
         let oldest = self.revocations.saturating_sub(MAX_REVOKED);
         self.revoked.retain(|_, number| *number >= oldest);
@@ -130,25 +141,51 @@ impl KeyTable {
         in_use.map(|(key, _)| key.clone()).collect()
     }
 
+    /// Returns the addresses of the linked peers whose keys have been in doubt for over 30 s.
+    pub(super) fn expiring(&self) -> Vec<String> {
+        let expiring = self.keys.values().filter(|it| it.doubts > MAX_ABSENCES && it.is_in_use());
+        expiring.map(|accepted| accepted.owner.address.clone()).collect()
+    }
+
     /// Returns those of `keys` that are unknown, or whose rows were absent in the latest round.
-    pub(super) fn doubtful(&self, keys: &[Key]) -> Vec<Key> {
-        let is_doubtful = |key: &&Key| self.keys.get(*key).is_none_or(|known| known.absences > 0);
-        keys.iter().filter(is_doubtful).cloned().collect()
+    pub(super) fn missing(&self, keys: &[Key]) -> Vec<Key> {
+        let is_missing = |key: &&Key| self.keys.get(*key).is_none_or(|known| known.absences > 0);
+        keys.iter().filter(is_missing).cloned().collect()
+    }
+
+    /// Answers a peer's query. `is_absent` counts only while the listing is current.
+    pub(super) fn verdicts(&self, keys: &[Key], is_absent: impl Fn(&Key) -> bool) -> KeyVerdicts {
+        let verdict = |key| {
+            if self.is_current && is_absent(key) { Verdict::Absent } else { self.verdict(key) }
+        };
+        KeyVerdicts { verdicts: keys.iter().map(verdict).collect(), has_database: self.is_current }
     }
 
     /// Returns what the table alone says about a key.
-    pub(super) fn verdict(&self, key: &Key) -> Verdict {
+    fn verdict(&self, key: &Key) -> Verdict {
         match self.keys.get(key).filter(|accepted| accepted.absences == 0) {
             Some(accepted) if self.is_current && accepted.is_confirmed() => {
                 Verdict::Listed(accepted.owner.clone())
             }
-            Some(accepted) => Verdict::Remembered(accepted.owner.clone()),
+            Some(accepted) => {
+                Verdict::Remembered { owner: accepted.owner.clone(), doubts: accepted.doubts }
+            }
             None => Verdict::Unknown,
         }
     }
 }
 
 impl Accepted {
+    fn confirm(&mut self) {
+        self.confirmed_at = Some(Instant::now());
+        self.absences = 0;
+        self.doubts = 0;
+    }
+
+    fn doubt(&mut self) {
+        self.doubts = self.doubts.saturating_add(1);
+    }
+
     fn is_in_use(&self) -> bool {
         self.used_at.is_some_and(|at| at.elapsed() < IN_USE_FOR)
     }
@@ -161,6 +198,10 @@ impl Accepted {
 /// The rounds for which a key outlives its row, 30 s in all. A process whose connection to the
 /// database has hung needs about half of that to restore its row.
 const MAX_ABSENCES: u8 = 6;
+/// The rounds for which a key outlives its confirmation, 10 minutes in all. This is the time that a
+/// process has to find the database again after an outage, and the longest time for which a restore
+/// can hide a revocation.
+const MAX_DOUBTS: u8 = 120;
 /// Half the time of a revocation, so that no revocation fits between two confirmations.
 const CONFIRMED_FOR: Duration = Duration::from_secs(15);
 /// The number of revoked keys that a process remembers, including those of stopped processes.

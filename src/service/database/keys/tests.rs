@@ -2,8 +2,14 @@
 
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
+mod random;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tokio::task::JoinSet;
+
 use super::table::MAX_REVOKED;
-use super::vouching::{KeyQuery, KeyVerdicts, SERVICE_PATH};
+use super::vouching::{KeyQuery, SERVICE_PATH};
 use super::*;
 use crate::codec::encode;
 use crate::node::RemoteRef;
@@ -12,12 +18,14 @@ use crate::testkit::{DatabaseConnection, SimulatedDatabase};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A process without links, whose row is written only when the test says so.
+/// A process without links, which stops when it is dropped.
 struct Process {
     keys: Arc<KnownKeys>,
     connection: DatabaseConnection,
     entry: Entry,
     neighbor: Arc<Neighbor>,
+    is_renewing: Arc<AtomicBool>,
+    tasks: JoinSet<()>,
 }
 
 /// At most one member, which answers without a link.
@@ -26,11 +34,11 @@ struct Neighbor(Mutex<Option<Arc<KnownKeys>>>);
 
 #[async_trait]
 impl Members for Neighbor {
-    async fn ask(&self, keys: &[Key]) -> Vec<Verdict> {
+    async fn ask(&self, keys: &[Key]) -> KeyVerdicts {
         let member = self.0.lock().clone();
         match member {
             Some(member) => member.judge(keys).await,
-            None => vec![Verdict::Unknown; keys.len()],
+            None => KeyVerdicts::unknown(keys),
         }
     }
 }
@@ -49,13 +57,33 @@ impl Process {
             is_recent: true,
         };
         let keys = Arc::new(KnownKeys::new(directory, "Shop"));
-        let process = Self { keys, connection, entry, neighbor: Arc::default() };
+        let (is_renewing, tasks) = (Arc::default(), JoinSet::new());
+        let mut process =
+            Self { keys, connection, entry, neighbor: Arc::default(), is_renewing, tasks };
         process.set_neighbor(neighbor);
         process.renew().await;
         let keys = Arc::clone(&process.keys);
         let own = process.entry.clone();
         let neighbor = Arc::clone(&process.neighbor);
-        tokio::spawn(async move { keys.run(&own, &*neighbor).await });
+        let is_renewing = Arc::clone(&process.is_renewing);
+        process.tasks.spawn(async move {
+            let renewals = async {
+                loop {
+                    sleep(RENEW_INTERVAL).await;
+                    if is_renewing.load(Ordering::Relaxed) {
+                        drop(timeout(REQUEST_TIMEOUT, keys.directory.renew(own.clone())).await);
+                    }
+                }
+            };
+            tokio::join!(biased; renewals, keys.run(&own, &*neighbor));
+        });
+        process
+    }
+
+    /// Starts a process that writes its row only once, as if it had then lost the database.
+    async fn silent(database: &SimulatedDatabase, name: &str) -> Self {
+        let process = Self::start(database, name, None).await;
+        process.stop_renewing();
         process
     }
 
@@ -63,11 +91,18 @@ impl Process {
         *self.neighbor.0.lock() = neighbor.map(|member| Arc::clone(&member.keys));
     }
 
+    /// Writes the row now, and periodically from now on.
     async fn renew(&self) {
         self.keys.directory.renew(self.entry.clone()).await.unwrap();
+        self.is_renewing.store(true, Ordering::Relaxed);
+    }
+
+    fn stop_renewing(&self) {
+        self.is_renewing.store(false, Ordering::Relaxed);
     }
 
     async fn delete_row(&self) {
+        self.stop_renewing();
         self.keys.directory.remove(self.entry.key.clone()).await.unwrap();
     }
 
@@ -124,7 +159,7 @@ async fn key_is_revoked_once_its_row_stays_absent() {
 async fn old_row_admits_only_a_key_for_which_a_member_vouches() {
     for name in ["bob", "client"] {
         let database = SimulatedDatabase::new();
-        let silent = Process::start(&database, name, None).await;
+        let silent = Process::silent(&database, name).await;
         let witness = Process::start(&database, "ada", None).await;
         sleep(30 * SECOND).await;
 
@@ -171,7 +206,7 @@ async fn vouched_key_is_revoked_without_the_database() {
     let voucher = Process::start(&database, "ada", None).await;
     let member = Process::start(&database, "bob", Some(&voucher)).await;
     member.connection.cut();
-    let client = Process::start(&database, "client", None).await;
+    let client = Process::silent(&database, "client").await;
     let link = member.identify(&client).await.unwrap();
     assert!(link.is_client_only && link.names.is_empty());
     assert!(stays_valid(&link, 600).await);
@@ -201,7 +236,7 @@ async fn member_that_missed_a_revocation_neither_spreads_nor_keeps_the_key() {
     for (name, is_linked) in [("cy", false), ("cy", true), ("client", false), ("client", true)] {
         let database = SimulatedDatabase::new();
         let revoked = Process::start(&database, name, None).await;
-        let silent = Process::start(&database, "dee", None).await;
+        let silent = Process::silent(&database, "dee").await;
         let isolated = Process::start(&database, "bob", None).await;
         let witness = Process::start(&database, "ada", Some(&isolated)).await;
         sleep(RENEW_INTERVAL + SECOND).await;
@@ -234,11 +269,68 @@ async fn member_that_missed_a_revocation_neither_spreads_nor_keeps_the_key() {
     }
 }
 
+/// After the restore, neither the database nor any running process knows of the revocation.
 #[tokio::test(start_paused = true)]
-async fn process_that_still_lacks_the_database_after_an_outage_keeps_its_key() {
+async fn restored_key_expires_although_every_witness_has_stopped() {
+    for (name, has_database) in [("cy", true), ("cy", false), ("client", true), ("client", false)] {
+        let database = SimulatedDatabase::new();
+        let revoked = Process::start(&database, name, None).await;
+        let isolated = Process::start(&database, "bob", None).await;
+        let witness = Process::start(&database, "ada", None).await;
+        let link = isolated.identify(&revoked).await.unwrap();
+        let backup = database.server.checkpoint().unwrap();
+        isolated.connection.cut();
+        revoked.delete_row().await;
+        sleep(60 * SECOND).await;
+        assert!(witness.identify(&revoked).await.is_err());
+        drop(witness);
+        database.server.revert_to(backup).unwrap();
+
+        if has_database {
+            isolated.connection.restore();
+        }
+        let successor = Process::start(&database, "dee", Some(&isolated)).await;
+        isolated.set_neighbor(Some(&successor));
+        assert!(!stays_valid(&link, 620).await, "{name}, database: {has_database}");
+        for member in [&isolated, &successor] {
+            assert!(member.identify(&revoked).await.is_err(), "{name}, database: {has_database}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn key_without_a_row_expires_although_short_outages_restart_the_count() {
+    let database = SimulatedDatabase::new();
+    let member = Process::start(&database, "ada", None).await;
+    let revoked = Process::start(&database, "bob", None).await;
+    member.identify(&revoked).await.unwrap();
+    revoked.delete_row().await;
+    for _ in 0..40 {
+        sleep(20 * SECOND).await;
+        member.connection.cut();
+        sleep(12 * SECOND).await;
+        member.connection.restore();
+    }
+    assert!(member.identify(&revoked).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn key_does_not_expire_while_nobody_can_renew_a_row() {
+    let database = SimulatedDatabase::new();
+    let member = Process::silent(&database, "ada").await;
+    let peer = Process::silent(&database, "bob").await;
+    let link = member.identify(&peer).await.unwrap();
+    member.connection.cut();
+    assert!(stays_valid(&link, 60).await);
+    member.connection.restore();
+    assert!(stays_valid(&link, 1_200).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn process_that_still_lacks_the_database_after_an_outage_has_ten_minutes() {
     for name in ["cy", "client"] {
         let database = SimulatedDatabase::new();
-        let silent = Process::start(&database, name, None).await;
+        let silent = Process::silent(&database, name).await;
         let first = Process::start(&database, "ada", None).await;
         let second = Process::start(&database, "bob", Some(&first)).await;
         first.set_neighbor(Some(&second));
@@ -246,12 +338,20 @@ async fn process_that_still_lacks_the_database_after_an_outage_keeps_its_key() {
         sleep(SECOND).await;
         first.connection.cut();
         second.connection.cut();
-        assert!(stays_valid(&link, 120).await);
+        assert!(stays_valid(&link, 1_200).await);
         first.connection.restore();
         second.connection.restore();
+        assert!(first.keys.table.lock().expiring().is_empty());
         assert!(stays_valid(&link, 120).await);
+        assert_eq!(first.keys.table.lock().expiring(), [silent.entry.address.as_str()]);
         let newcomer = Process::start(&database, "eve", Some(&second)).await;
-        assert!(stays_valid(&newcomer.identify(&silent).await.unwrap(), 120).await);
+        let later_link = newcomer.identify(&silent).await.unwrap();
+        assert!(stays_valid(&later_link, 470).await);
+        assert!(!stays_valid(&later_link, 30).await, "a newcomer does not extend the time");
+        silent.renew().await;
+        for member in [&first, &second, &newcomer] {
+            assert!(member.identify(&silent).await.is_ok(), "a renewal brings the key back");
+        }
     }
 }
 
@@ -259,11 +359,10 @@ async fn process_that_still_lacks_the_database_after_an_outage_keeps_its_key() {
 async fn linked_client_keeps_its_row_without_the_database() {
     let database = SimulatedDatabase::new();
     let member = Process::start(&database, "ada", None).await;
-    let linked = Process::start(&database, "client-1", None).await;
-    let dead = Process::start(&database, "client-2", None).await;
+    let linked = Process::silent(&database, "client-1").await;
+    let dead = Process::silent(&database, "client-2").await;
     let link = member.identify(&linked).await.unwrap();
     assert!(stays_valid(&link, 2 * STALE_AFTER.as_secs()).await);
-    member.renew().await;
     member.keys.directory.remove_stale("Shop", Vec::new()).await.unwrap();
     assert!(stays_valid(&link, 60).await);
     assert_eq!(member.identify(&dead).await.err(), Some(LinkErrorKind::Authentication));
@@ -284,20 +383,20 @@ async fn only_members_vouch_and_oversized_queries_are_refused() {
     let service = RemoteRef::to_service(client.core(), SERVICE_PATH, &member.address()).unwrap();
     for (count, bytes, expected) in [(64, 44, 64), (65, 44, 0), (1, 65, 0)] {
         let query = KeyQuery(vec![vec![0; bytes]; count]);
-        let verdicts = service.ask::<_, KeyVerdicts>(&query, 60 * SECOND).await.unwrap();
-        assert_eq!(verdicts.0.len(), expected);
+        let answer = service.ask::<_, KeyVerdicts>(&query, 60 * SECOND).await.unwrap();
+        assert_eq!(answer.verdicts.len(), expected);
     }
 }
 
 #[test]
 fn wire_format_is_stable() {
     let owner = Owner { address: "a".to_owned(), is_client: true };
-    let remembered = Verdict::Remembered(owner.clone());
+    let remembered = Verdict::Remembered { owner: owner.clone(), doubts: 9 };
     let verdicts = vec![Verdict::Unknown, remembered, Verdict::Listed(owner), Verdict::Absent];
     let mut bytes = Vec::new();
     encode(&KeyQuery(vec![vec![7]]), &mut bytes).unwrap();
-    encode(&KeyVerdicts(verdicts), &mut bytes).unwrap();
-    assert_eq!(bytes, b"\x01\x01\x07\x04\0\x01\x01a\x01\x02\x01a\x01\x03");
+    encode(&KeyVerdicts { verdicts, has_database: true }, &mut bytes).unwrap();
+    assert_eq!(bytes, b"\x01\x01\x07\x04\0\x01\x01a\x01\x09\x02\x01a\x01\x03\x01");
 }
 
 #[test]
@@ -307,7 +406,7 @@ fn only_the_latest_revocations_are_remembered() {
     for numbers in [0..1, 1..MAX_REVOKED + 1] {
         for number in numbers {
             let owner = Owner { address: "tls://Shop@ada:1".to_owned(), is_client: false };
-            table.insert(&key(number), owner);
+            table.insert(&key(number), owner, 0);
         }
         for _ in 0..7 {
             table.count_absences(|_| true);

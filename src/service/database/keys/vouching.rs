@@ -38,16 +38,25 @@ pub(in crate::service) const SERVICE: ServicePlan = ServicePlan {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct KeyQuery(pub(super) Vec<Key>);
 
-/// One verdict for each key of a query, or none if the query is refused.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct KeyVerdicts(pub(super) Vec<Verdict>);
+/// The answer of one or several members to a [`KeyQuery`].
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct KeyVerdicts {
+    /// One verdict for each key of the query, or none if the query is refused.
+    pub(super) verdicts: Vec<Verdict>,
+    /// Whether a member that has answered has a current listing.
+    pub(super) has_database: bool,
+}
 
 /// What a member knows about a key. A later variant overrules an earlier one.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Verdict {
     Unknown,
-    /// The member accepts the key, but may have missed a revocation.
-    Remembered(Owner),
+    /// The member accepts the key, but may have missed a revocation. `doubts` is the number of
+    /// rounds in which the member has failed to confirm the key.
+    Remembered {
+        owner: Owner,
+        doubts: u8,
+    },
     /// The key has a row, and the member has missed no revocation.
     Listed(Owner),
     /// The key has no row, or only an outdated row that predates a revocation.
@@ -58,7 +67,7 @@ pub(super) enum Verdict {
 #[async_trait]
 pub(super) trait Members: Send + Sync {
     /// Returns one verdict for each of up to [`MAX_QUERY_KEYS`] keys.
-    async fn ask(&self, keys: &[Key]) -> Vec<Verdict>;
+    async fn ask(&self, keys: &[Key]) -> KeyVerdicts;
 }
 
 /// The members to which a node or a client has links.
@@ -69,8 +78,24 @@ pub(super) struct LinkedMembers {
     first: AtomicUsize,
 }
 
+impl KeyVerdicts {
+    /// Returns the answer if no member replies.
+    pub(super) fn unknown(keys: &[Key]) -> Self {
+        Self { verdicts: vec![Verdict::Unknown; keys.len()], has_database: false }
+    }
+
+    fn merge(&mut self, other: Self) {
+        self.has_database |= other.has_database;
+        for (best, verdict) in self.verdicts.iter_mut().zip(other.verdicts) {
+            if verdict > *best {
+                *best = verdict;
+            }
+        }
+    }
+}
+
 impl Verdict {
-    pub(super) fn is_from_database(&self) -> bool {
+    fn is_from_database(&self) -> bool {
         matches!(self, Self::Listed(_) | Self::Absent)
     }
 }
@@ -100,7 +125,7 @@ impl LinkedMembers {
 
 #[async_trait]
 impl Members for LinkedMembers {
-    async fn ask(&self, keys: &[Key]) -> Vec<Verdict> {
+    async fn ask(&self, keys: &[Key]) -> KeyVerdicts {
         let vouchers = self.vouchers();
         let first = self.first.load(Ordering::Relaxed).checked_rem(vouchers.len()).unwrap_or(0);
         let mut asks = JoinSet::new();
@@ -113,20 +138,16 @@ impl Members for LinkedMembers {
                 });
             }
         }
-        let mut verdicts = vec![Verdict::Unknown; keys.len()];
+        let mut answer = KeyVerdicts::unknown(keys);
         while let Some(reply) = asks.join_next().await {
-            let Ok(Ok(KeyVerdicts(reply))) = reply else { continue };
-            for (best, verdict) in verdicts.iter_mut().zip(reply) {
-                if verdict > *best {
-                    *best = verdict;
-                }
-            }
-            if verdicts.iter().all(Verdict::is_from_database) {
-                return verdicts;
+            let Ok(Ok(reply)) = reply else { continue };
+            answer.merge(reply);
+            if answer.verdicts.iter().all(Verdict::is_from_database) {
+                return answer;
             }
         }
         self.first.store(first + MAX_ASKED, Ordering::Relaxed);
-        verdicts
+        answer
     }
 }
 
@@ -154,15 +175,14 @@ fn answer(core: &Core, keys: Vec<Key>, asker: ReplyTo) {
     let is_valid =
         keys.len() <= MAX_QUERY_KEYS && keys.iter().all(|key| key.len() <= MAX_KEY_BYTES);
     let Some(known) = core.slots.get::<KnownKeys>().filter(|_| is_valid) else {
-        return asker.reply_from_service(&KeyVerdicts(Vec::new()));
+        return asker.reply_from_service(&KeyVerdicts::default());
     };
     let Ok(permit) = Arc::clone(&known.peer_lookups).try_acquire_owned() else {
-        let verdicts = keys.iter().map(|key| known.table.lock().verdict(key)).collect();
-        return asker.reply_from_service(&KeyVerdicts(verdicts));
+        let verdicts = known.table.lock().verdicts(&keys, |_| false);
+        return asker.reply_from_service(&verdicts);
     };
     core.tasks.spawn(async move {
-        let verdicts = known.judge(&keys).await;
-        asker.reply_from_service(&KeyVerdicts(verdicts));
+        asker.reply_from_service(&known.judge(&keys).await);
         drop(permit);
     });
 }
