@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::records::{Record, Records};
 use super::{Journal, JournalError};
-use crate::codec::{Codec, CodecEntry, DecodeError, RemoteMessage, encode_own};
+use crate::codec::{Codec, CodecEntry, DecodeError, RemoteMessage};
 use crate::diagnostic::{Code, Diagnostic, Subject, SubjectKind};
 use crate::format::{self, LocalTypes, Usage};
 use crate::node::diagnostics::check_round_trip;
@@ -266,14 +266,7 @@ where
             self.last_snapshot = Some((self.records.as_ref().map_or(0, Records::bytes), 0));
             return Ok(());
         }
-        // Earlier releases decode a snapshot with the type's own codec, whatever its format is.
-        let (codec, state) = if core.has_earlier_members() {
-            let mut state = Vec::new();
-            encode_own(&self.state, &mut state)?;
-            (S::Codec::NAME, state)
-        } else {
-            core.encode_stored(&self.state)?
-        };
+        let (codec, state) = core.encode_stored(&self.state)?;
         let progress = (self.records.as_ref().map_or(0, Records::bytes), state.len() as u64);
         // The previous snapshot stays, and with it the records that the state is rebuilt from.
         if let Err(error) = check_round_trip(&self.state, codec, S::MANIFEST, &state) {

@@ -4,12 +4,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::pdu::EncodedDelta;
-use crate::address::Address;
 use crate::codec::format::{MAX_LAYOUT_BYTES, remove_layout_texts};
 use crate::codec::{Bincode, Codec, CodecEntry, CodecFault, CodecRegistry};
 use crate::deterministic::HashMap;
 use crate::format;
-use crate::node::core::Core;
 use crate::service::journal::pdu::Bytes;
 use crate::service::journal::records::Formats;
 use crate::service::journal::versions::remove_hashes;
@@ -36,21 +34,6 @@ pub(super) struct PackedDelta {
     pub(super) next_size: u64,
 }
 
-/// What the receiver of a delta supports.
-#[derive(Clone, Copy)]
-pub(super) struct Packing {
-    use_compression: bool,
-    /// Whether a format may exceed [`MAX_FORMAT_BYTES`] by the texts of its layouts.
-    has_long_formats: bool,
-}
-
-impl Packing {
-    pub(super) fn for_peer(core: &Core, peer: &Address, use_compression: bool) -> Self {
-        let supports_layouts = core.peers.view(peer, |peer| peer.negotiation.supports_layouts());
-        Self { use_compression, has_long_formats: supports_layouts.flatten() != Some(false) }
-    }
-}
-
 /// Reads and encodes as many records as fit into `budget` bytes. For each part, the records start
 /// after the number in `have` and end at the number in `until`.
 pub(super) fn pack(
@@ -59,7 +42,7 @@ pub(super) fn pack(
     have: &HashMap<u128, u64>,
     until: &HashMap<u128, u64>,
     budget: u64,
-    Packing { use_compression, has_long_formats }: Packing,
+    use_compression: bool,
 ) -> Result<PackedDelta, StoreError> {
     let budget = usize::try_from(budget).unwrap_or(usize::MAX);
     // Compression often reduces the records to a quarter of their size.
@@ -70,11 +53,6 @@ pub(super) fn pack(
         passed: store.backend().deltas(journal, have, until, max_raw_bytes)?,
     };
     delta.index_formats(store)?;
-    for format in &mut delta.formats {
-        if format.len() > MAX_FORMAT_BYTES && !has_long_formats {
-            *format = remove_layout_texts(format, |_, _| true).into_owned();
-        }
-    }
     let mut next_size = 0;
     loop {
         let records = delta.records();
@@ -276,8 +254,7 @@ fn decompress(_: &[u8], _: u64) -> Result<Vec<u8>, CodecFault> {
 /// The maximum number of formats in a delta, and the maximum length of a wire name in bytes.
 const MAX_FORMATS: usize = 64;
 const MAX_WIRE_NAME_BYTES: usize = 256;
-/// The maximum length in bytes of a format, without the texts of its layouts. Earlier releases
-/// include the texts in this limit.
+/// The maximum length in bytes of a format, without the texts of its layouts.
 const MAX_FORMAT_BYTES: usize = 2_048;
 /// The maximum number of the largest layouts in a format.
 const MAX_LAYOUTS: usize = 4;

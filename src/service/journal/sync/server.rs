@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use super::delta::{Delta, PackedDelta, Packing, is_foreign_format, pack};
+use super::delta::{Delta, PackedDelta, is_foreign_format, pack};
 use super::forks::{forked_parts, split_ops};
 use super::pdu::{MissingRange, Refusal, Request, SyncAnswer, SyncPdu};
 use super::tracker::{MissedCounts, warn_of_missed};
@@ -163,9 +163,9 @@ impl ServedJournal {
                 let missed = delta.missed();
                 let has_diverged = self.merge(core, delta).await?;
                 let use_compression = accepts_compression && cfg!(feature = "lz4");
-                let packing = Packing::for_peer(core, from, use_compression);
-                let packed =
-                    self.read(core, move |journal| journal.pack(&missing, budget, packing)).await?;
+                let packed = self
+                    .read(core, move |journal| journal.pack(&missing, budget, use_compression))
+                    .await?;
                 // If the parts have diverged, the rejected records are sent again and counted then.
                 let missed = MissedCounts {
                     by_peer: packed.missed,
@@ -264,11 +264,11 @@ impl ServedJournal {
         &self,
         missing: &[MissingRange],
         budget: u64,
-        packing: Packing,
+        use_compression: bool,
     ) -> Result<PackedDelta, Refusal> {
         let after = missing.iter().map(|range| (range.part, range.after)).collect();
         let until = missing.iter().map(|range| (range.part, range.until)).collect();
-        Ok(pack(&self.store, &self.name, &after, &until, budget, packing)?)
+        Ok(pack(&self.store, &self.name, &after, &until, budget, use_compression)?)
     }
 
     /// Runs `read` on a blocking thread.

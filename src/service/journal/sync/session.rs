@@ -7,9 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::delta::{
-    Delta, MAX_DELTA_BYTES, PackedDelta, Packing, count_between, is_foreign_format, pack,
-};
+use super::delta::{Delta, MAX_DELTA_BYTES, PackedDelta, count_between, is_foreign_format, pack};
 use super::forks::{forked_parts, split_ops};
 use super::pdu::{EncodedDelta, MissingRange, Refusal, Request, SyncAnswer, SyncPdu};
 use super::server::merge;
@@ -66,11 +64,6 @@ enum RoundResult {
     Diverged,
 }
 
-/// Returns whether a refusal says that the server cannot decompress records.
-fn lacks_compression(refusal: &str) -> bool {
-    refusal.contains(phrase::RECORDS_ARE_COMPRESSED) || refusal.contains(phrase::CANNOT_UNPACK)
-}
-
 impl Session {
     pub(super) fn new(
         core: Arc<Core>,
@@ -118,7 +111,7 @@ impl Session {
                     RoundResult::Exhausted
                 }
                 Err(SyncError::Failed { why, .. })
-                    if self.use_compression && lacks_compression(&why) =>
+                    if self.use_compression && why.contains(phrase::RECORDS_ARE_COMPRESSED) =>
                 {
                     self.use_compression = false;
                     continue;
@@ -381,9 +374,9 @@ impl Session {
         let current = outgoing.current.clone();
         let target = outgoing.target.clone();
         let exchange_bytes = self.exchange_limit(overhead);
-        let packing = Packing::for_peer(&self.core, &self.peer, self.use_compression);
+        let use_compression = self.use_compression;
         let pack = move |store: &Store, journal: &Arc<str>| {
-            let pack = |budget| pack(store, journal, &current, &target, budget, packing);
+            let pack = |budget| pack(store, journal, &current, &target, budget, use_compression);
             let packed = pack(share.min(exchange_bytes))?;
             let is_large = packed.records == 0 && (1..=limit).contains(&packed.next_size);
             if is_large { pack(packed.next_size) } else { Ok(packed) }

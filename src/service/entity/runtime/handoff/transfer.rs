@@ -88,10 +88,7 @@ impl EntityRuntime {
         entries.extend(self.pack_shard_timers(local, to)?);
         let accepts_queues = self.exchanges_queues_with(to.core(), &to.peer().address);
         let is_urgent = self.is_urgent.load(Ordering::Relaxed);
-        if is_urgent
-            && !entries.is_empty()
-            && to.peer().negotiation.supports_layouts() == Some(true)
-        {
+        if is_urgent && !entries.is_empty() {
             let marker = Encoded { wire_name: LAST_ATTEMPT.to_owned(), payload: Vec::new() };
             entries.push((String::new(), marker));
         }

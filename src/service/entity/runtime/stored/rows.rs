@@ -125,7 +125,7 @@ impl Access {
 
     /// Returns a recorder for a reply whose reader accepts these wire names.
     pub(crate) fn recorder(&self, accepted: Vec<String>) -> Arc<Recorder> {
-        Recorder::new(!self.core.has_earlier_members(), accepted, Arc::clone(&self.core.observers))
+        Recorder::new(true, accepted, Arc::clone(&self.core.observers))
     }
 
     /// Returns the recorder for the reply to a request, which `consume` posts as the outcome.

@@ -247,7 +247,7 @@ impl Task {
         }
         let mut writes = consume.unwrap_or_default();
         let forgotten = forgets.then_some(&self.access.entity);
-        writes.append_effects(&self.access.core, effects, forgotten);
+        writes.append_effects(effects, forgotten);
         self.cancelled = self.cancelled.max(writes.cancelled());
         change.held = finished.held;
         change.writes = writes;

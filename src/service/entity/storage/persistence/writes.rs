@@ -6,7 +6,6 @@ use sha2::{Digest, Sha256};
 
 use crate::deterministic::HashMap;
 use crate::node::EntityId;
-use crate::node::core::Core;
 use crate::node::peer::reply_to::recorded::Recorder;
 use crate::service::entity::pdu::Payload;
 use crate::store::WriteOp;
@@ -80,22 +79,14 @@ impl Writes {
 
     /// Appends the effects of a handler. `forgotten` is the entity if the handler has called
     /// `forget`, which deletes all reminders and the entity's earlier posts to itself.
-    pub(crate) fn append_effects(
-        &mut self,
-        core: &Core,
-        mut effects: Self,
-        forgotten: Option<&EntityId>,
-    ) {
+    pub(crate) fn append_effects(&mut self, mut effects: Self, forgotten: Option<&EntityId>) {
         if let Some(entity) = forgotten {
             let kind = Arc::clone(&entity.kind);
             let key = Arc::clone(&entity.key);
             self.push(WriteOp::Pending { kind, key, change: PendingChange::CancelAll });
             effects.ops.retain(|op| cancelled_by(op) == Cancelled::Nothing);
         }
-        // A host of an earlier release ignores a derived token, so the attempts would differ.
-        if let Some(cause) =
-            self.cause.filter(|_| !effects.is_empty() && !core.has_earlier_members())
-        {
+        if let Some(cause) = self.cause {
             effects.derive_tokens(cause);
         }
         self.append(effects);
