@@ -57,9 +57,7 @@ impl Attributes {
         text.extend(self.is_own.then_some(" @own"));
         text.extend(self.token.map(|token| format!(" @token={token:032x}")));
         text.extend((!self.trace.is_empty()).then_some(" @trace="));
-        for byte in &self.trace {
-            _ = write!(text, "{byte:02x}");
-        }
+        text.push_str(&hex::encode(&self.trace));
         text
     }
 
@@ -78,7 +76,7 @@ impl Attributes {
                 ("layout", layout) => format = with_layout(&format, layout),
                 ("own", _) => attributes.is_own = true,
                 ("token", digits) => attributes.token = u128::from_str_radix(digits, 16).ok(),
-                ("trace", digits) => attributes.trace = parse_bytes(digits).unwrap_or_default(),
+                ("trace", digits) => attributes.trace = hex::decode(digits).unwrap_or_default(),
                 _ => {}
             }
         }
@@ -96,11 +94,6 @@ fn with_layout(format: &str, layout: &str) -> String {
     let (digits, text) = layout.split_once('=').unwrap_or_default();
     let hash = u64::from_str_radix(digits, 16).ok();
     add_layout_texts(format, |wanted| (Some(wanted) == hash).then_some(text)).into_owned()
-}
-
-fn parse_bytes(digits: &str) -> Option<Vec<u8>> {
-    let parse = |pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
-    digits.as_bytes().chunks(2).map(parse).collect()
 }
 
 /// The replacement for a space within an attribute.

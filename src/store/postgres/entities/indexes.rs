@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use tokio_postgres::Row;
 
-use crate::hex;
 use crate::store::indexes::{
     Fill, IndexChange, IndexGap, IndexStatus, IndexedState, MAX_RETIRED, PageQuery, PageResult,
     Scope, StatePage, StateRow, first_slot,

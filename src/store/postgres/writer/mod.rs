@@ -442,7 +442,7 @@ fn transfer_time(batch: &Batch) -> Duration {
 /// Adds a note to an error that the call may have reached the server and been committed.
 fn in_doubt(mut error: StoreError) -> StoreError {
     if let StoreError::Away { why: reason, .. } = &mut error {
-        reason.push_str(crate::compat::phrase::MAY_BE_COMMITTED);
+        reason.push_str(crate::phrase::MAY_BE_COMMITTED);
     }
     error
 }
