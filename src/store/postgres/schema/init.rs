@@ -205,8 +205,8 @@ const CREATE_TABLES: &str = concat!(
      IF NOT EXISTS (SELECT FROM pg_tables WHERE schemaname = 'tellwire' AND tablename = 'about') \
      THEN IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = 'tellwire') THEN CREATE SCHEMA \
      tellwire; END IF;\n",
-    include_str!("released/tables.sql"),
-    include_str!("released/functions.sql"),
+    include_str!("base/tables.sql"),
+    include_str!("base/functions.sql"),
     "\nEND IF;"
 );
 /// The current schema version.
@@ -222,7 +222,7 @@ const SET_SLOTS: &str = "UPDATE tellwire.entities it SET slot = new.slot \
 const FINISH_UPGRADE: &str = concat!(
     "ALTER TABLE tellwire.entities DROP CONSTRAINT entities_pkey, ADD PRIMARY KEY (kind, slot, \
      key);\n",
-    include_str!("released/functions.sql"),
+    include_str!("base/functions.sql"),
     "\nUPDATE tellwire.about SET value = '2' WHERE name = 'version'; COMMIT"
 );
 /// The oldest supported server version (13), in the format of `server_version_num`.

@@ -50,7 +50,7 @@ const MIGRATIONS: &[Migration] = &[
         marker: "pending",
         revision: 3,
         tables: &["pending"],
-        sql: concat!(include_str!("../entities/pending.sql"), include_str!("released/pending.sql")),
+        sql: concat!(include_str!("../entities/pending.sql"), include_str!("base/pending.sql")),
         is_present: "to_regclass('tellwire.pending') IS NOT NULL \
             AND to_regproc('tellwire.due_rows_6') IS NOT NULL",
     },
@@ -118,7 +118,7 @@ const MIGRATIONS: &[Migration] = &[
             include_str!("../writer/writes.sql"),
             include_str!("../writer/writes/messages.sql"),
             include_str!("../writer/writes/shortcuts.sql"),
-            include_str!("released/writes.sql")
+            include_str!("base/writes.sql")
         ),
         is_present: "to_regproc('tellwire.write_7') IS NOT NULL",
     },

@@ -1,7 +1,7 @@
 //! Journal sync in PostgreSQL: merges records from other stores, and reads the records that other
 //! stores lack.
 //!
-//! `released/tables.sql` represents the parts of a journal in the same way as
+//! `base/tables.sql` represents the parts of a journal in the same way as
 //! `redb/sync/version_vector.rs` does
 //! for files.
 

@@ -209,8 +209,8 @@ async fn limited_encoding_rejects_new_store_but_not_existing_one() {
 
     let latin = server.url("postgres", "latin");
     let released = [
-        include_str!("../schema/released/tables.sql"),
-        include_str!("../schema/released/functions.sql"),
+        include_str!("../schema/base/tables.sql"),
+        include_str!("../schema/base/functions.sql"),
     ]
     .concat();
     server.run(&latin, &format!("CREATE SCHEMA tellwire; {released}")).unwrap();
