@@ -26,6 +26,8 @@ mod log;
 mod memory;
 #[path = "hostile/messages.rs"]
 mod messages;
+#[path = "hostile/outdated.rs"]
+mod outdated;
 #[path = "common/raw.rs"]
 mod raw;
 #[path = "hostile/registry.rs"]

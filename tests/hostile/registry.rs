@@ -53,7 +53,7 @@ async fn invalid_registry_list_closes_link() {
         &[("a:x.v1.A\na:x.v1.A\n", Rest::Nothing)],
         &[("b:x.v1.A\n", Rest::More), ("a:x.v1.A\n", Rest::Nothing)],
         &[("b:x.v1.A\n", Rest::More), ("b:x.v1.A 0000000000000001\n", Rest::Nothing)],
-        &[("a:x.v1.A\n", Rest::Nothing), ("a:x.v1.B\n", Rest::Nothing)],
+        &[(PUBLISH, Rest::Nothing), ("c:x.v1.B\n", Rest::Nothing)],
         &[(&wide, Rest::Nothing)],
     ];
     for (uid, parts) in (1..).zip(cases) {
@@ -94,7 +94,7 @@ async fn registry_list_over_limit_closes_link() {
 async fn messages_with_mismatched_schema_are_never_decoded() {
     let mut target = Target::start().await;
     let mut raw = join(&target, chooser(1), OTHER_FINGERPRINT).await;
-    let listed = codecs_frame(&format!("{NOTE} 0000000000000008\n"), Rest::Nothing);
+    let listed = codecs_frame(&format!("{NOTE} 0000000000000008\n{PUBLISH}"), Rest::Nothing);
     raw.send(&[listed, note("decoded")].concat()).await;
     let letter = target.dead_letter().await;
     assert_eq!((letter.reason, letter.manifest.as_deref()), (Reason::SchemaMismatch, Some(NOTE)));
@@ -120,7 +120,7 @@ async fn registry_list_from_inactive_link_is_ignored() {
     raw.send(&hello.frame()).await;
     raw.read_welcome().await;
     // The client chooses the link, so the node is still waiting for the `Activate`.
-    raw.send(&codecs_frame(&format!("{NOTE} 0000000000000008\n"), Rest::Nothing)).await;
+    raw.send(&codecs_frame(&format!("{NOTE} 0000000000000008\n{PUBLISH}"), Rest::Nothing)).await;
     raw.activate(1).await;
     raw.send(&note("believed")).await;
     target.expect_note("believed").await;
@@ -131,7 +131,7 @@ async fn registry_difference_event_is_truncated_at_limit() {
     let mut target = Target::start().await;
     let mut raw = join(&target, chooser(1), OTHER_FINGERPRINT).await;
     let lines: String = (0..100).map(|number| format!("a:v1.{number:03}\n")).collect();
-    raw.send(&codecs_frame(&lines, Rest::Nothing)).await;
+    raw.send(&codecs_frame(&(lines + PUBLISH), Rest::Nothing)).await;
     let event = target.event(|event| matches!(event, NodeEvent::RegistryDiffers { .. })).await;
     let NodeEvent::RegistryDiffers { peer, difference } = event else { panic!("{event:?}") };
     assert_eq!(peer.uid().get(), 1);
@@ -155,6 +155,8 @@ fn codecs_frame(lines: &str, rest: Rest) -> Vec<u8> {
 }
 
 /// A fingerprint that differs from the node's.
-const OTHER_FINGERPRINT: u64 = 7;
+const OTHER_FINGERPRINT: u64 = 0x4c59 << 48 | 7;
+/// The line without which a complete list belongs to an outdated peer.
+const PUBLISH: &str = "bincode:tellwire.v1.Publish\n";
 /// The maximum number of names in a list.
 const MAX_NAMES: usize = 65_536;

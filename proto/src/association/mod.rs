@@ -351,6 +351,19 @@ impl Association {
         }
     }
 
+    /// Closes a link to a peer with which this node cannot work, and gives up on the queued
+    /// messages. New messages still trigger dials, with backoff, because the peer may be replaced.
+    pub fn handle_incompatible(&mut self, now: Instant, link: LinkId, error: LinkError) {
+        let why = error.to_string();
+        self.close(link, "the peer is incompatible");
+        self.handle_link_error(now, link, error);
+        self.is_refused = true;
+        if matches!(self.state, State::Backoff { .. }) {
+            self.disconnected_since = None;
+            self.actions.push_back(Action::GiveUp { reason: Reason::HandshakeRefused, why });
+        }
+    }
+
     /// Records that no messages are queued for the peer and all written messages are accounted for.
     /// During a backoff, the machine then stops redialling until the next demand.
     pub fn handle_settled(&mut self) {

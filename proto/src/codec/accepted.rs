@@ -12,9 +12,9 @@
 
 use thiserror::Error;
 
-use super::LAYOUTS;
 use super::format::Descriptor;
 use super::grammar::{is_codec_name, is_manifest};
+use super::markers::LAYOUTS;
 
 /// The wire names and schema hashes that a peer's registry accepts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

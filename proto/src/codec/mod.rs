@@ -42,19 +42,19 @@ use self::format::{Descriptor, Evolution};
 #[doc(hidden)]
 pub use self::framed::FRAMED;
 use self::layout::{Check, Traceable, Traced};
+#[doc(hidden)]
+pub use self::markers::{MARKERS, is_outdated_fingerprint, is_outdated_list};
 pub use self::part::Part;
 #[doc(hidden)]
 pub use self::reading::ReadOptions;
 pub use self::registry::{CodecRegistry, DecodeError, RegistryError};
 #[doc(hidden)]
-pub use self::registry::{Mismatch, decode_reply, may_support_layouts};
+pub use self::registry::{Mismatch, decode_reply};
 #[cfg(feature = "kameo")]
 #[doc(hidden)]
 pub use self::reply::RemoteReply;
 #[doc(hidden)]
-pub use self::wildcard::{
-    ANY_FORMAT, ANY_FRAMED, ANY_JSON, ANY_REPLY, ANYTHING, FRAMED_PARTS, LAYOUTS, MADE_IN_JSON,
-};
+pub use self::wildcard::{ANY_FORMAT, ANY_JSON, ANY_REPLY, ANYTHING, FRAMED_PARTS, MADE_IN_JSON};
 
 pub mod guard;
 pub mod schema;
@@ -78,6 +78,7 @@ mod grammar;
 #[cfg(feature = "json")]
 mod json;
 mod layout;
+mod markers;
 mod part;
 mod reading;
 mod registry;

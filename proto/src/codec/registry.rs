@@ -13,10 +13,10 @@ use thiserror::Error;
 
 use super::accepted::{Accepted, EVOLVE, MAX_LIST_BYTES, MAX_NAMES};
 use super::macros::Linked;
+use super::markers::{LAYOUTS, mark_fingerprint};
 use super::reading::ReadOptions;
 use super::{
-    Codec, CodecEntry, CodecError, LAYOUTS, MADE, RemoteMessage, catch_panic, composite, shorten,
-    untyped,
+    Codec, CodecEntry, CodecError, MADE, RemoteMessage, catch_panic, composite, shorten, untyped,
 };
 use crate::hash;
 use crate::settings::parse_ignored;
@@ -452,30 +452,12 @@ fn lines(entries: &[&'static CodecEntry]) -> impl Iterator<Item = String> {
     before.iter().map(line).chain(marks).chain(after.iter().map(line))
 }
 
-/// Hashes the lines of the accepted list. A node's fingerprint starts with [`LAYOUTS_PREFIX`].
+/// Hashes the lines of the accepted list. Only the registry of a node contains the markers.
 fn fingerprint(entries: &[&'static CodecEntry]) -> u64 {
     let hash = lines(entries).fold(hash::EMPTY, |hash, line| hash::add(hash, line.as_bytes()));
-    let has_layouts = entries.iter().any(|entry| entry.key() == LAYOUTS);
-    if has_layouts {
-        LAYOUTS_PREFIX << PREFIX_SHIFT | hash::spread(hash) >> (u64::BITS - PREFIX_SHIFT)
-    } else {
-        hash
-    }
+    let has_markers = entries.iter().any(|entry| entry.key() == LAYOUTS);
+    if has_markers { mark_fingerprint(hash) } else { hash }
 }
-
-/// Returns whether the node with this fingerprint probably reads values through their layouts.
-///
-/// The first messages on a link precede the peer's list, which gives the certain answer. An earlier
-/// release has the prefix only by chance, and then merely skips a few frames.
-#[doc(hidden)]
-#[must_use]
-pub fn may_support_layouts(fingerprint: u64) -> bool {
-    fingerprint >> PREFIX_SHIFT == LAYOUTS_PREFIX
-}
-
-/// The upper 16 bits of the fingerprint of a node that supports layouts.
-const LAYOUTS_PREFIX: u64 = 0x4c59;
-const PREFIX_SHIFT: u32 = 48;
 
 /// A manifest for which two nodes have different schema hashes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! Wildcard manifests. A node that makes untyped asks lists these names to announce that it accepts
 //! replies of any type in a codec.
 
-use super::framed::FRAMED;
+use super::markers::{LAYOUTS, PARTS};
 use super::{Codec, CodecEntry, CodecFault, Origin, RemoteMessage};
 
 /// A placeholder message type for the wildcard at `INDEX` of [`NAMES`]. No message is ever
@@ -30,7 +30,7 @@ impl<const INDEX: usize> RemoteMessage for Wildcard<INDEX> {
     type Codec = CodecName;
 }
 
-const fn wildcard_entry<const INDEX: usize>() -> CodecEntry {
+pub(super) const fn wildcard_entry<const INDEX: usize>() -> CodecEntry {
     CodecEntry::new::<Wildcard<INDEX>>(Origin::new(file!(), line!(), module_path!()))
 }
 
@@ -50,11 +50,6 @@ pub static ANY_FORMAT: &[CodecEntry] = &[
     wildcard_entry::<4>(),
     wildcard_entry::<5>(),
 ];
-/// The registry entries by which every node of this release announces that it decodes framed
-/// composites, and that it reads values through their layouts.
-pub static ANY_FRAMED: &[CodecEntry] = &[wildcard_entry::<7>(), wildcard_entry::<8>()];
-/// The name by which a node announces that it reads values through their layouts.
-pub const LAYOUTS: (&str, &str) = ("layout", "tellwire.v1.Layouts");
 /// The wildcard manifest that matches all framed composites.
 pub const FRAMED_PARTS: &str = "tellwire.v1.Parts";
 /// The wildcard manifest that matches every manifest in its codec.
@@ -73,6 +68,6 @@ const NAMES: [(&str, &str); 9] = [
     ("postcard", ANYTHING),
     ("protobuf", ANYTHING),
     ("json", MADE_IN_JSON),
-    (FRAMED, FRAMED_PARTS),
+    PARTS,
     LAYOUTS,
 ];

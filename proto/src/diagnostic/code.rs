@@ -116,6 +116,7 @@ codes! {
     LinkClosed "link.closed" "connection was closed",
     LinkRefused "link.refused" "peer refused the connection",
     LinkQuarantined "link.quarantined" "peer is running but quarantined",
+    LinkOutdatedPeer "link.outdated_peer" "peer runs a version that is too old",
     LinkNoTransport "link.no_transport" "no transport is configured for the scheme",
     LinkFailed "link.failed" "connection failed",
     TlsMismatch "tls.mismatch" "only one side uses TLS",

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use self::guarded_lease::GuardedLease;
 use crate::codec::{
-    ANY_FORMAT, ANY_FRAMED, ANY_JSON, CodecEntry, CodecRegistry, PLAIN, RemoteMessage,
+    ANY_FORMAT, ANY_JSON, CodecEntry, CodecRegistry, MARKERS, PLAIN, RemoteMessage,
 };
 use crate::lease::Lease;
 use crate::membership::downing::DowningStrategy;
@@ -160,7 +160,7 @@ impl NodeBuilder {
             listen_plan: ListenPlan::default(),
             registry: RegistryChoice::Linked,
             required: Vec::new(),
-            builtin_codecs: vec![PLAIN, ANY_FRAMED],
+            builtin_codecs: vec![PLAIN, MARKERS],
             reply_formats: Vec::new(),
             settings: Settings::default(),
             secret: None,

@@ -32,6 +32,7 @@ use crate::address::UniqueAddress;
 use crate::association::LinkId;
 use crate::association::control::{ControlPdu, Rest};
 use crate::association::handshake::PROOF_NONCE;
+use crate::codec::is_outdated_list;
 use crate::event::{Reason, RegistryDifference};
 use crate::frame::{ClusterFrame, Describe, FrameFault, cancelled_ask, roster_pdu};
 use crate::membership::pdu::says_no_member;
@@ -107,6 +108,8 @@ pub(crate) enum Pause {
     Proof(ProofPdu),
     /// A frame arrived on a link that may not deliver, because another link has replaced it.
     Replaced,
+    /// The peer's list of codecs shows that its version is too old. The link must end.
+    Outdated,
 }
 
 impl Dispatcher {
@@ -327,7 +330,7 @@ impl Dispatcher {
             ControlPdu::Standing { accounts, is_last } => {
                 peer.outbox.reconcile_credit(&accounts, is_last);
             }
-            ControlPdu::Codecs { lines, rest } => self.handle_codecs(&lines, rest)?,
+            ControlPdu::Codecs { lines, rest } => return self.handle_codecs(&lines, rest),
             ControlPdu::AskFailed { correlation, reason } => {
                 self.complete_ask(correlation, Answer::Failed(reason));
             }
@@ -348,10 +351,13 @@ impl Dispatcher {
 
     /// Adds a part of the peer's list of accepted codecs, and compares the list with the local
     /// registry once the list is complete.
-    fn handle_codecs(&mut self, lines: &str, rest: Rest) -> Result<(), FrameFault> {
+    fn handle_codecs(&mut self, lines: &str, rest: Rest) -> Result<Option<Pause>, FrameFault> {
         let Some((listed, accepts_unlisted)) = self.listing.add(lines, rest)? else {
-            return Ok(());
+            return Ok(None);
         };
+        if is_outdated_list(&listed, accepts_unlisted) {
+            return Ok(Some(Pause::Outdated));
+        }
         let LinkPeer { peer, node, .. } = &self.from;
         let learned = peer.negotiation.set_list(&self.core.registry, listed, accepts_unlisted);
         self.core.peers.note_release(peer);
@@ -360,7 +366,7 @@ impl Dispatcher {
         if let (Some(difference), Some(peer)) = (learned, node.clone()) {
             self.core.report_registry_difference(peer, difference);
         }
-        Ok(())
+        Ok(None)
     }
 
     fn handle_gossip(&mut self, pdu: &[u8]) {

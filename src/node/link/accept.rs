@@ -14,8 +14,8 @@ use tokio::io::{AsyncRead, ReadBuf};
 
 use super::hello::{HelloError, read_hello};
 use super::refuse::{
-    handshake_failure, host_of, refuse, refuse_identity, report, report_address_conflict,
-    report_anonymous_failure, send_refusal, warn_secret_mismatch,
+    handshake_failure, host_of, refuse, refuse_identity, refuse_outdated, report,
+    report_address_conflict, report_anonymous_failure, send_refusal, warn_secret_mismatch,
 };
 use crate::address::Address;
 use crate::association::control::{Hello, Refusal, VERSION};
@@ -27,7 +27,7 @@ use crate::node::core::Core;
 use crate::node::error::ResolveError;
 use crate::node::fd_limit::{cap_to_fd_limit, must_refuse_client};
 use crate::node::link::identity_check::IdentityConflict;
-use crate::node::link::{MAX_HANDSHAKE_FRAME_BYTES, proof};
+use crate::node::link::{MAX_HANDSHAKE_FRAME_BYTES, outdated, proof};
 use crate::node::observers::Counters;
 use crate::node::peer::Peer;
 use crate::node::peer::input::{
@@ -114,6 +114,9 @@ async fn handshake(core: Arc<Core>, mut link: Link, slot: ConnectionSlot) {
         () = slot.evicted() => Err(HelloError::Evicted),
     };
     match result {
+        Ok((hello, Ok(_))) if outdated::is_outdated(&core, &hello.from, hello.registry) => {
+            refuse_outdated(&core, &mut writer, &hello, &remote).await;
+        }
         Ok((hello, Ok(secret_check))) => {
             slot.mark_busy();
             let linked_uid = core.linked_uid(hello.from.address());

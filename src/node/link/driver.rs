@@ -9,16 +9,17 @@ use std::time::{Duration, Instant};
 use litemap::LiteMap;
 use tokio::sync::mpsc;
 
-use crate::address::{Address, UniqueAddress};
+use crate::address::{Address, Uid, UniqueAddress};
 use crate::association::control::{ControlPdu, Refusal, Rest, Terms};
 use crate::association::{Action, Association, AssociationState, LinkId};
+use crate::diagnostic::Code;
 use crate::event::{NodeEvent, Reason};
 use crate::frame;
 use crate::node::clock::{now, sleep_until};
 use crate::node::core::Core;
 use crate::node::link::dial::dial;
 use crate::node::link::reporter::Reporter;
-use crate::node::link::{LinkHandle, MAX_HANDSHAKE_FRAME_BYTES, Written};
+use crate::node::link::{LinkHandle, MAX_HANDSHAKE_FRAME_BYTES, Written, outdated};
 use crate::node::observers::log_invalid_own_frame;
 use crate::node::outbox::IsFirstLink;
 use crate::node::peer::Peer;
@@ -196,9 +197,27 @@ impl Driver {
             }
             _ => {}
         }
-        let pdu = self.refuse_impostor(link, pdu);
-        self.machine.handle_control(now(), link, pdu);
+        match self.refuse_impostor(link, pdu) {
+            ControlPdu::Welcome(welcome)
+                if outdated::is_outdated(&self.core, &welcome.from, welcome.registry) =>
+            {
+                self.push_control(link, &ControlPdu::Refuse(outdated::REFUSAL));
+                self.refuse_outdated(link, welcome.from.uid());
+            }
+            pdu => self.machine.handle_control(now(), link, pdu),
+        }
         self.run_actions();
+    }
+
+    /// Ends a link to an incarnation whose version is too old.
+    fn refuse_outdated(&mut self, link: LinkId, uid: Uid) {
+        let error = outdated::error();
+        let remote_host = self.links.get(&link).and_then(|link| link.remote_host.as_deref());
+        self.reporter().outdated(remote_host.unwrap_or_default(), uid, &error);
+        self.link_error = Some(error.clone());
+        self.machine.handle_incompatible(now(), link, error);
+        self.run_actions();
+        self.link_error = None;
     }
 
     /// Handles a dialler's report that this node has failed to authenticate itself.
@@ -211,6 +230,12 @@ impl Driver {
 
     fn handle_link_end(&mut self, link: LinkId, error: LinkError, is_fault: bool) {
         let was_active = self.peer.gate().active == Some(link);
+        if was_active && error.code() == Code::LinkOutdatedPeer {
+            let node = self.peer.gate().peer.clone();
+            if let Some(node) = node {
+                return self.refuse_outdated(link, node.uid());
+            }
+        }
         let handle = self.links.get(&link).filter(|_| !was_active);
         let error = match handle.and_then(|handle| handle.resolved_address.as_ref()) {
             Some(address) => error.context(address),
@@ -476,7 +501,6 @@ impl Driver {
             self.push_control(link, pdu);
         }
         self.announce_capabilities(link, terms);
-        self.peer.outbox.expect_peer(terms.registry);
         self.peer.decide_forms();
         if let Some(handle) = handle {
             self.peer.outbox.activate(link, handle.writer(), is_first);

@@ -18,6 +18,7 @@ mod expiry;
 mod hello;
 mod identity_check;
 pub(crate) mod liveness;
+mod outdated;
 mod peers;
 mod pongs;
 #[cfg(feature = "admin")]

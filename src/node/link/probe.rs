@@ -9,10 +9,11 @@ use tokio::time::timeout;
 use super::MAX_HANDSHAKE_FRAME_BYTES;
 use super::dial::dial;
 use super::hello::read_frame;
+use super::outdated;
 use super::proof::{answer_challenge, write_proof};
 use super::refuse::send_refusal;
 use crate::address::Address;
-use crate::association::control::{ControlPdu, Refusal};
+use crate::association::control::{ControlPdu, Refusal, Welcome};
 use crate::frame::{ClusterFrame, FrameFault};
 use crate::node::core::Core;
 use crate::node::diagnostics::HandshakeFailure;
@@ -24,7 +25,7 @@ use crate::wire::FrameDecoder;
 /// A handshake message from the accepting node.
 enum HandshakeReply {
     Proof(ProofPdu),
-    Welcome,
+    Welcome(Welcome),
     Refusal(Refusal),
 }
 
@@ -62,7 +63,9 @@ impl Core {
         let refusal = loop {
             let reply = read_frame(&mut reader, &mut decoder, |frame| match frame {
                 ClusterFrame::Proof(pdu) => Ok(HandshakeReply::Proof(pdu)),
-                ClusterFrame::Control(ControlPdu::Welcome(_)) => Ok(HandshakeReply::Welcome),
+                ClusterFrame::Control(ControlPdu::Welcome(welcome)) => {
+                    Ok(HandshakeReply::Welcome(welcome))
+                }
                 ClusterFrame::Control(ControlPdu::Refuse(refusal)) => {
                     Ok(HandshakeReply::Refusal(refusal))
                 }
@@ -75,10 +78,14 @@ impl Core {
                     missing_proof = missing_proof.and(Some(Refusal::OtherSecret));
                 }
                 HandshakeReply::Proof(_) => missing_proof = None,
-                HandshakeReply::Welcome => {
+                HandshakeReply::Welcome(welcome) => {
                     let Some(refusal) =
                         check_names(names.as_ref(), address).err().or(missing_proof)
                     else {
+                        if outdated::is_outdated(self, &welcome.from, welcome.registry) {
+                            send_refusal(self, &mut writer, outdated::REFUSAL).await;
+                            return Err(outdated::error());
+                        }
                         break None;
                     };
                     send_refusal(self, &mut writer, refusal.clone()).await;

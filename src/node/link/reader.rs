@@ -11,7 +11,7 @@ use super::expiry::LinkExpiry;
 use super::pongs::Pongs;
 use super::proof::DiallerExchange;
 use super::read_half::ReadHalf;
-use super::{LinkContext, report};
+use super::{LinkContext, outdated, report};
 use crate::association::control::ControlPdu;
 use crate::frame::FrameFault;
 use crate::node::clock::now;
@@ -153,6 +153,7 @@ impl<'a> Reader<'a> {
             }
             #[cfg(feature = "lz4")]
             Pause::Decompressed(frames) => read_half.begin_decompressed(frames),
+            Pause::Outdated => return Err(outdated::error()),
             Pause::Replaced => {
                 return Err(LinkError::new(LinkErrorKind::Closed, "the link was replaced"));
             }

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use tokio::io::AsyncWriteExt;
 
 use super::hello::HelloError;
+use super::outdated;
 use crate::address::{Address, UniqueAddress};
 use crate::association::control::{ASKING, ControlPdu, Hello, Refusal};
 use crate::diagnostic::Code;
@@ -68,6 +69,18 @@ pub(super) async fn refuse_identity(
     }
     report_address_conflict(core, hello, remote, &conflict);
     send_refusal(core, writer, conflict.refusal()).await;
+}
+
+/// Refuses a dialler whose version is too old.
+pub(super) async fn refuse_outdated(
+    core: &Core,
+    writer: &mut LinkWriter,
+    hello: &Hello,
+    remote: &str,
+) {
+    let failure = handshake_failure(core, hello, host_of(remote), outdated::error());
+    core.observers.handshake_alarm(failure);
+    send_refusal(core, writer, outdated::REFUSAL).await;
 }
 
 pub(super) async fn send_refusal(core: &Core, writer: &mut LinkWriter, refusal: Refusal) {

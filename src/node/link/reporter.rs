@@ -166,8 +166,23 @@ impl Reporter<'_> {
 
     /// Reports that a dialler from `host` has refused this node.
     pub(super) fn refused_by_dialler(&self, host: &str, error: &LinkError) {
+        self.raise_alarm(host, None, error);
+    }
+
+    /// Reports that this node has refused an incarnation whose version is too old, and remembers
+    /// the incarnation. `host` is the source of an inbound link.
+    pub(super) fn outdated(&self, host: &str, uid: Uid, error: &LinkError) {
+        {
+            let mut view = self.peer.view();
+            view.identity.outdated_uid = Some(uid);
+            view.failure.incompatibility = Some(error.to_string());
+        }
+        self.raise_alarm(host, Some(uid), error);
+    }
+
+    fn raise_alarm(&self, host: &str, uid: Option<Uid>, error: &LinkError) {
         self.failed(error);
-        let mut failure = HandshakeFailure::of_peer(&self.peer.address, None, error.clone());
+        let mut failure = HandshakeFailure::of_peer(&self.peer.address, uid, error.clone());
         if self.peer.address.is_nowhere() {
             failure.caller = Caller::Client(host.to_owned());
         }

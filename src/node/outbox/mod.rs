@@ -52,7 +52,7 @@ use self::lanes::Lanes;
 use self::message::Message;
 use crate::association::LinkId;
 use crate::association::control::{ControlPdu, Grant, Standing};
-use crate::codec::{CodecRegistry, may_support_layouts};
+use crate::codec::CodecRegistry;
 use crate::event::Reason;
 use crate::format::{Descriptor, Interned};
 use crate::node::outbox::acks::{LaneCounts, LossAccounting, Position};
@@ -236,11 +236,6 @@ impl Outbox {
     /// Sets the types that describe untyped messages.
     pub(crate) fn set_registry(&self, registry: &CodecRegistry) {
         self.inner.lock().names.registry = Some(registry.clone());
-    }
-
-    /// Prepares for a link to a peer with this registry fingerprint.
-    pub(crate) fn expect_peer(&self, fingerprint: u64) {
-        self.inner.lock().names.omits_descriptions = !may_support_layouts(fingerprint);
     }
 
     /// Returns the name under which messages of another build's format can be forwarded, or `None`

@@ -46,8 +46,6 @@ impl PartialEq for WireName {
 pub(super) struct NameTable {
     pub(super) definitions: Definitions,
     descriptions: Descriptions,
-    /// Whether the active link leads to a peer that does not know descriptions.
-    pub(super) omits_descriptions: bool,
     /// The node's types, in whose layouts untyped code receives and sends its messages.
     pub(super) registry: Option<CodecRegistry>,
     /// The names by type and encoding, or `None` if the format has found no room.
@@ -70,9 +68,7 @@ impl NameTable {
             return;
         }
         let described = self.descriptions.count_within(*defined);
-        if !self.omits_descriptions {
-            self.descriptions.encode_after(described, out);
-        }
+        self.descriptions.encode_after(described, out);
         for (id, text) in self.definitions.since(*defined - described) {
             let written = frame::encode_define(Define { id, text }, out);
             debug_assert!(written.is_ok(), "a definition fits by construction");
