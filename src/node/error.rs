@@ -187,7 +187,7 @@ pub enum AskError {
     Failed(Reason),
     /// The peer could not be reached in time. A queued message may still be delivered if the peer
     /// becomes reachable soon.
-    #[error("{}{}", crate::compat::phrase::NOT_REACHED, OneLine(.why))]
+    #[error("{}{}", crate::phrase::NOT_REACHED, OneLine(.why))]
     Unreached {
         /// The error message of the last connection attempt.
         why: String,
@@ -229,7 +229,7 @@ impl AskError {
     #[must_use]
     pub fn may_have_succeeded(&self) -> bool {
         match self {
-            Self::ActorFailed(error) => crate::compat::phrase::says_outcome_is_unknown(error),
+            Self::ActorFailed(error) => crate::phrase::says_outcome_is_unknown(error),
             Self::Failed(Reason::Panicked) => false,
             _ => self.may_have_run(),
         }
