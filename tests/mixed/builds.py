@@ -1,13 +1,15 @@
-"""Builds the programs of the releases from the git history, and of the working tree."""
+"""Builds the programs of the released version from the git history, and of the working tree."""
 
 import hashlib
 import os
 import shutil
 import subprocess
-from dataclasses import dataclass
 from pathlib import Path
 
-from processes import Capability, CheckError, Version
+from processes import CheckError, Version
+
+# The commit of the released version.
+RELEASED = "06f4296f"
 
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
@@ -15,8 +17,9 @@ TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 PYTHON_TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target/python")
 NODE_SOURCE = ROOT / "tests/mixed/node.rs"
 NODE_MODULES = ROOT / "tests/mixed/node"
+UPGRADES = ROOT / "tests/mixed/upgrades"
 
-# The releases share a target directory, so that their common dependencies are compiled once.
+# A separate target directory, whose lock does not hold up the builds of the working tree.
 RELEASE_ENVIRONMENT = {
     **os.environ,
     "CARGO_TARGET_DIR": str(TARGET / "mixed/target"),
@@ -24,29 +27,13 @@ RELEASE_ENVIRONMENT = {
     "CARGO_PROFILE_DEV_DEBUG": "0",
 }
 
-
-@dataclass(frozen=True)
-class Release:
-    """A released commit, and the capabilities that the commit was the first to have."""
-
-    commit: str
-    adds: tuple[Capability, ...] = ()
-
-    def lacks(self) -> list[Capability]:
-        later = RELEASES[RELEASES.index(self) + 1 :]
-        return [capability for release in later for capability in release.adds]
-
-
-# From the oldest to the newest.
-RELEASES = [
-    Release("4cf36c6"),
-    Release("6f853f9"),
-    Release("61f13a2", (Capability.ENTITIES,)),
-    Release("650af15", (Capability.POSTS,)),
-    Release("fb821a0", (Capability.RECEIPTS,)),
-    Release("e091f3e", (Capability.COLLECTIONS,)),
-]
-DEFAULT_RELEASES = [RELEASES[0], *RELEASES[-2:]]
+# The command that builds each program of the release. Both use the same build of the library.
+OPTIONS = ["--quiet", "--locked", "--package=tellwire", "--features=cli,postgres"]
+RELEASE_COMMANDS = {
+    # The node is a binary, because an example would need the dev-dependencies.
+    "mixed_node": ["cargo", "rustc", *OPTIONS, "--bin=mixed_node", "--", "--cfg=released"],
+    "tellwire": ["cargo", "build", *OPTIONS, "--bin=tellwire"],
+}
 
 
 def build_new() -> Version:
@@ -63,31 +50,44 @@ def current_python() -> Path:
     return python
 
 
-def build_release(release: Release) -> Version:
-    """Builds a release, unless its programs were already built from the same sources."""
-    output = TARGET / "mixed" / f"{release.commit}-programs"
-    commands = cargo_commands(release)
+def build_release() -> Version:
+    """Builds the release, unless its programs were already built from the same sources."""
+    output = TARGET / "mixed" / f"{RELEASED}-programs"
     sources = [path.read_text() for path in (NODE_SOURCE, *sorted(NODE_MODULES.rglob("*.rs")))]
-    digest = hashlib.sha256(repr((sources, commands)).encode()).hexdigest()
+    digest = hashlib.sha256(repr((sources, RELEASE_COMMANDS)).encode()).hexdigest()
     stamp = output / "digest"
     if not stamp.exists() or stamp.read_text() != digest:
-        print(f"building {release.commit}", flush=True)
+        print(f"building {RELEASED}", flush=True)
         output.mkdir(parents=True, exist_ok=True)
         stamp.unlink(missing_ok=True)
-        compile_programs(extract(release.commit), commands, output)
+        compile_programs(extract_release(), output)
         stamp.write_text(digest)
-    return Version("old", output / "tellwire", output / "mixed_node", frozenset(release.lacks()))
+    return Version("old", output / "tellwire", output / "mixed_node")
 
 
-def extract(commit: str) -> Path:
-    """Returns a directory with the files of a commit, which appears only when it is complete."""
-    source = TARGET / "mixed" / commit
+def copy_manual(destination: Path, *folders: str) -> None:
+    """Copies the release's manual and examples, and further folders, and applies the upgrades."""
+    source = extract_release()
+    shutil.rmtree(destination, ignore_errors=True)
+    for folder in ("docs", "examples", "python/examples", *folders):
+        # Cargo notices a change only if the copies get new modification times.
+        shutil.copytree(source / folder, destination / folder, copy_function=shutil.copy)
+    shutil.copy(source / "README.md", destination)
+    # Inside a repository, git would silently skip the paths outside of the current directory.
+    environment = {**os.environ, "GIT_CEILING_DIRECTORIES": str(destination.parent)}
+    for patch in sorted(UPGRADES.glob("*.patch")):
+        subprocess.run(["git", "apply", patch], cwd=destination, env=environment, check=True)
+
+
+def extract_release() -> Path:
+    """Returns a directory with the files of the release, which appears only when it is complete."""
+    source = TARGET / "mixed" / RELEASED
     if source.exists():
         return source
-    archive = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True)
+    archive = subprocess.run(["git", "archive", RELEASED], cwd=ROOT, capture_output=True)
     if archive.returncode != 0:
         raise CheckError(
-            f"cannot read commit {commit}: {archive.stderr.decode().strip()}\n"
+            f"cannot read commit {RELEASED}: {archive.stderr.decode().strip()}\n"
             "This test needs the git history. In a shallow clone, run `git fetch --unshallow`."
         )
     partial = source.with_suffix(".partial")
@@ -98,35 +98,20 @@ def extract(commit: str) -> Path:
     return source
 
 
-def cargo_commands(release: Release) -> dict[str, list[str]]:
-    """Returns the command for each program. All commands use the same build of the library."""
-    lacks = release.lacks()
-    has_cli = Capability.ENTITIES not in lacks
-    features = "cli,postgres" if has_cli else "tokio/rt-multi-thread"
-    options = ["--quiet", "--locked", "--package=tellwire", f"--features={features}"]
-    # The node is a binary, because an example would need the dev-dependencies.
-    node = ["cargo", "rustc", *options, "--bin=mixed_node", "--", "--cfg=released"]
-    commands = {"mixed_node": node + [f'--cfg=lacks="{lacked.value}"' for lacked in lacks]}
-    if has_cli:
-        commands["tellwire"] = ["cargo", "build", *options, "--bin=tellwire"]
-    return commands
-
-
-def compile_programs(source: Path, commands: dict[str, list[str]], output: Path) -> None:
-    """Copies each program to `output`, because the next release overwrites Cargo's copy."""
-    (source / "src/bin").mkdir(exist_ok=True)
+def compile_programs(source: Path, output: Path) -> None:
+    """Adds the node program to the release's files, and copies the built programs to `output`."""
     shutil.copy(NODE_SOURCE, source / "src/bin/mixed_node.rs")
     modules = source / "src/bin" / NODE_MODULES.name
     shutil.rmtree(modules, ignore_errors=True)
     # Cargo notices a change only if the copies get new modification times.
     shutil.copytree(NODE_MODULES, modules, copy_function=shutil.copy)
-    # Cargo identifies a workspace member by its name, version and relative path, which are the same
-    # in all releases, so Cargo would mistake one release's library for another's. The path of a
+    # Cargo identifies a workspace member by its name, version and relative path. After a change of
+    # `RELEASED`, Cargo could therefore reuse the library of the previous commit. The path of a
     # workspace wrapper is also part of that identity, and does not affect the dependencies.
     wrapper = output / "rustc-wrapper"
     wrapper.write_text('#!/bin/sh\nexec "$@"\n')
     wrapper.chmod(0o755)
     environment = {**RELEASE_ENVIRONMENT, "RUSTC_WORKSPACE_WRAPPER": str(wrapper)}
-    for program, command in commands.items():
+    for program, command in RELEASE_COMMANDS.items():
         subprocess.run(command, cwd=source, env=environment, check=True)
         shutil.copy(Path(environment["CARGO_TARGET_DIR"], "debug", program), output)

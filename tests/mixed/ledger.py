@@ -1,7 +1,7 @@
-"""Tests the newest features together, through a deploy, a rollback and a second deploy.
+"""Tests many features together, through a deploy, a rollback and a second deploy.
 
-The application is in `node/ledger`. Its new release adds a protocol, a field, publishing and
-limited tasks, and its hosts shed load. The old version of tellwire must lack limited tasks.
+The application is in `node/ledger`. It publishes its changes, limits its tasks and sheds load, and
+its new release adds a protocol and a field.
 """
 
 import json
@@ -18,6 +18,7 @@ from ledger_checks import (
     Row,
     check_deposits,
     check_feed,
+    check_limits,
     check_outcomes,
     check_state,
 )
@@ -30,12 +31,16 @@ SHARDS = 16
 KEYS = [f"key{number}" for number in range(16)]
 # The account that gets the bursts.
 HOT_KEY = "hot"
-ALL_KEYS = [*KEYS, HOT_KEY]
+# The account whose tasks fill its limit from the first check until after the last replacement.
+BACKLOG_KEY = "backlog"
+ALL_KEYS = [*KEYS, HOT_KEY, BACKLOG_KEY]
+# The number of attempts that each limit admits at once.
+CONCURRENCY = 2
 # Two further accounts, which share a limit. Only the check of the erasure looks at them.
 TENANT = ERASED_KEY, NEIGHBOR_KEY = "tenant+erased", "tenant+neighbor"
 # A task waits until its gate, or a later gate, is opened on its host. Old hosts open `OLD_GATE` at
 # their start, and new hosts never do.
-NO_GATE, FIRST_GATE, OLD_GATE, ERASURE_GATE = range(4)
+NO_GATE, FIRST_GATE, OLD_GATE, ERASURE_GATE, BACKLOG_GATE = range(5)
 
 
 class LedgerScenario:
@@ -66,12 +71,13 @@ class LedgerScenario:
         """Runs all checks."""
         for check in (
             self.old_hosts_serve_both_clients,
-            self.first_new_host_publishes_beside_old_host,
-            self.new_hosts_limit_tasks_and_shed_load,
+            self.hosts_of_both_versions_serve_both_clients,
+            self.new_hosts_shed_load,
             self.limited_tasks_finish_after_their_senders_roll_back,
             self.old_hosts_finish_pending_limited_tasks,
             self.erasure_by_old_host_spares_other_tasks_of_the_limit,
-            self.second_deploy_resumes_publishing_and_limits,
+            self.second_deploy_keeps_serving,
+            self.backlog_finishes,
             self.store_agrees_with_callers_and_subscribers,
         ):
             print(f"ledger: {check.__name__}", flush=True)
@@ -79,17 +85,20 @@ class LedgerScenario:
 
     def old_hosts_serve_both_clients(self) -> None:
         for client in self.clients:
+            query(client, "follow")
+            self.feeds[client] = Feed(f"the client {client.address}")
             query(client, f"steady {' '.join(KEYS)}")
+            backlog = self.deposit(client, BACKLOG_GATE, [BACKLOG_KEY] * (CONCURRENCY + 1))
+            self.held.setdefault(BACKLOG_GATE, []).extend(backlog)
+        self.require_limits()
         self.require_service()
 
-    def first_new_host_publishes_beside_old_host(self) -> None:
+    def hosts_of_both_versions_serve_both_clients(self) -> None:
         with self.burst():
             self.replace_oldest_host(self.new)
-        query(self.new_client, "follow")
-        self.feeds[self.new_client] = Feed("the new client", reports_gaps=True)
         self.require_service()
 
-    def new_hosts_limit_tasks_and_shed_load(self) -> None:
+    def new_hosts_shed_load(self) -> None:
         with self.burst():
             self.replace_oldest_host(self.new)
             for client in self.clients:
@@ -100,10 +109,9 @@ class LedgerScenario:
         # Each account's limit admits two tasks, and the further tasks wait in the store.
         for gate in (FIRST_GATE, OLD_GATE, OLD_GATE):
             self.held.setdefault(gate, []).extend(self.deposit(self.new_client, gate))
-        require_equal(self.limits_of([*self.held[FIRST_GATE], *self.held[OLD_GATE]]), {True})
         calls = query(self.new_client, f"deposit {ERASURE_GATE} {' '.join(TENANT)}")
         self.held[ERASURE_GATE] = [Call(**call) for call in calls if call["key"] == NEIGHBOR_KEY]
-        require_equal(self.limits_of(self.held[ERASURE_GATE]), {True})
+        check_limits(self.find_rows("Deposited", self.held[ERASURE_GATE]))
 
         self.replace_oldest_host(self.old)
         new_host, old_host = self.hosts
@@ -134,7 +142,7 @@ class LedgerScenario:
         self.wait_for_outcomes(ERASURE_GATE)
         require_equal(self.read(ERASED_KEY).rows, [])
 
-    def second_deploy_resumes_publishing_and_limits(self) -> None:
+    def second_deploy_keeps_serving(self) -> None:
         with self.burst():
             self.replace_oldest_host(self.new)
         self.require_service()
@@ -142,11 +150,16 @@ class LedgerScenario:
             self.replace_oldest_host(self.new)
         self.require_service()
 
+    def backlog_finishes(self) -> None:
+        for host in self.hosts:
+            query(host, f"open {BACKLOG_GATE}")
+        self.wait_for_outcomes(BACKLOG_GATE)
+
     def store_agrees_with_callers_and_subscribers(self) -> None:
         for client in self.clients:
             query(client, "stop")
+            self.collect_feed(client)
         calls = [call for client in self.clients for call in self.collect_calls(client)]
-        self.collect_feed(self.new_client)
         # Afterwards, no deposit whose caller has timed out can still be running.
         for host in list(self.hosts):
             self.stop_host(host)
@@ -167,8 +180,7 @@ class LedgerScenario:
         eventually(self.require_balance)
         eventually(self.require_members)
         eventually(self.require_deposits_at_each_version)
-        if self.new in self.hosts.values():
-            eventually(self.require_changes_in_each_feed)
+        eventually(self.require_changes_in_each_feed)
         counts = {client: len(self.collect_calls(client)) for client in self.clients}
         self.read_accounts()
         # Only the steady load makes calls now.
@@ -184,17 +196,24 @@ class LedgerScenario:
             require_equal(query(host, "members"), {peer.address: "Up" for peer in self.hosts})
 
     def require_deposits_at_each_version(self) -> None:
-        """Also requires that tasks have limits exactly if all hosts are new."""
         versions = {version.name for version in self.hosts.values()}
         calls = [call for client in self.clients for call in self.deposit(client)]
         require_equal({call.host for call in calls}, versions)
-        require_equal(self.limits_of(calls), {versions == {"new"}})
+
+    def require_limits(self) -> None:
+        """Waits until the backlog runs exactly as many attempts as its limit admits."""
+
+        def check() -> None:
+            running = [query(host, f"attempts {BACKLOG_KEY}")["running"] for host in self.hosts]
+            require_equal(sorted(running), [0, CONCURRENCY])
+
+        eventually(check)
 
     def require_changes_in_each_feed(self) -> None:
         """Fails for a gap, so that the caller repeats the deposits until no change is lost."""
-        readers = [*self.hosts, self.new_client]
+        readers = [*self.hosts, *self.clients]
         starts = [len(self.collect_feed(reader).items) for reader in readers]
-        amounts = {call.amount for call in self.deposit(self.old_client) if call.host == "new"}
+        amounts = {call.amount for call in self.deposit(self.old_client)}
 
         def missing(reader: Node, start: int) -> set[int]:
             items = self.collect_feed(reader).items[start:]
@@ -233,6 +252,7 @@ class LedgerScenario:
         self.start_host(version)
         self.stop_host(next(iter(self.hosts)))
         eventually(self.require_balance)
+        self.require_limits()
 
     def start_host(self, version: Version) -> Node:
         """Returns once the host is up, and follows the changes."""
@@ -240,26 +260,23 @@ class LedgerScenario:
         self.hosts[host] = version
         if version == self.old:
             query(host, f"open {OLD_GATE}")
-        name = f"the {version.name} host {host.address}"
-        self.feeds[host] = Feed(name, reports_gaps=version == self.new)
+        self.feeds[host] = Feed(f"the {version.name} host {host.address}")
         return host
 
     def stop_host(self, host: Node) -> None:
         require_equal(query(host, "unknown"), {"frames": 0, "messages": 0})
+        if (peak := query(host, f"attempts {BACKLOG_KEY}")["peak"]) > CONCURRENCY:
+            raise CheckError(f"{host.address} has run {peak} attempts of one limit at once")
         self.collect_feed(host)
         shut_down(host)
         del self.hosts[host]
 
-    def deposit(self, client: Node, gate: int = NO_GATE) -> list[Call]:
+    def deposit(self, client: Node, gate: int = NO_GATE, keys: list[str] = KEYS) -> list[Call]:
         """Deposits in each account with `ask_once`, which must succeed."""
-        calls = [Call(**call) for call in query(client, f"deposit {gate} {' '.join(KEYS)}")]
+        calls = [Call(**call) for call in query(client, f"deposit {gate} {' '.join(keys)}")]
         self.calls[client] += calls
         require_equal([call for call in calls if call.result != "acknowledged"], [])
         return calls
-
-    def limits_of(self, calls: list[Call]) -> set[bool]:
-        """Returns whether the tasks of the deposits have a limit."""
-        return {row.has_limited_task() for row in self.find_rows("Deposited", calls)}
 
     def wait_for_outcomes(self, gate: int) -> list[Row]:
         rows: list[Row] = []
@@ -274,6 +291,7 @@ class LedgerScenario:
         accounts = {key: self.read(key) for key in ALL_KEYS}
         for account in accounts.values():
             check_state(account)
+            check_limits(account.rows)
         return accounts
 
     def read(self, key: str) -> Account:

@@ -37,9 +37,6 @@ class Row:
         [(event, detail)] = entry["event"].items()
         return Row(row["key"], row["position"], entry["amount"], entry["host"], event, detail)
 
-    def has_limited_task(self) -> bool:
-        return "/limit/" in self.detail["task"]
-
 
 @dataclass(frozen=True)
 class Account:
@@ -58,10 +55,9 @@ class Account:
 
 @dataclass
 class Feed:
-    """All that one subscriber, or one actor in the group, has received. `None` is a gap."""
+    """All that one subscriber has received. `None` is a gap."""
 
     name: str
-    reports_gaps: bool
     items: list[Row | None] = field(default_factory=list)
 
 
@@ -73,7 +69,7 @@ def check_state(account: Account) -> None:
         raise CheckError(f"{account.key} has the length {length}, but the rows {account.rows}")
     expected = {
         "length": length,
-        "published": sum(row.host == "new" for row in rows),
+        "new_rows": sum(row.host == "new" for row in rows),
         "deposited": sum(row.amount for row in rows if row.event == "Deposited"),
         "settled": sum(row.amount for row in rows if row.event != "Deposited"),
     }
@@ -100,6 +96,13 @@ def check_deposits(rows: list[Row], calls: list[Call]) -> None:
             raise CheckError(f"{call} was acknowledged, but its row is {found}")
 
 
+def check_limits(rows: list[Row]) -> None:
+    """Requires that each task was started with its limit."""
+    for row in rows:
+        if row.event == "Deposited" and "/limit/" not in row.detail["task"]:
+            raise CheckError(f"the task of {row} has no limit")
+
+
 def check_outcomes(rows: list[Row]) -> None:
     """Requires exactly one outcome for each stored deposit, which is the output of its own task."""
     deposits = Counter((row.key, row.amount) for row in rows if row.event == "Deposited")
@@ -114,7 +117,7 @@ def check_outcomes(rows: list[Row]) -> None:
 
 def check_feed(feed: Feed, rows: list[Row]) -> None:
     """Requires only committed changes, each at most once, and a gap for each missed change."""
-    published = {(row.key, row.position): row for row in rows if row.host == "new"}
+    published = {(row.key, row.position): row for row in rows}
     received: set[tuple[str, int]] = set()
     # The positions that have arrived since the last gap.
     unbroken: dict[str, list[int]] = {}
@@ -129,8 +132,6 @@ def check_feed(feed: Feed, rows: list[Row]) -> None:
             raise CheckError(f"{feed.name} received {change} twice")
         received.add(place)
         unbroken.setdefault(change.key, []).append(change.position)
-    if not feed.reports_gaps:
-        return
     # A gap may follow later messages, so only the holes after the last gap are certain losses.
     for key, positions in unbroken.items():
         for position in range(min(positions), max(positions)):

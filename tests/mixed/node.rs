@@ -1,41 +1,30 @@
 //! The node program for mixed-version tests, started by `tests/mixed/run.py`. This file and its
-//! modules must compile against the current version, and against each release in `builds.py`.
-//!
-//! For each capability that a release lacks, the script sets the configuration option
-//! `lacks = "…"`, and for every release the option `released`. The oldest release also lacks the
-//! feature `cli`.
+//! modules must compile against the current version, and against the released version, for which
+//! `builds.py` sets the configuration option `released`.
 //!
 //! The first argument selects the mode. Each node prints its address, and runs until its standard
 //! input closes.
 //!
 //! - Without arguments, the node waits for the command line to make the node join a cluster.
 //! - `--no-admin SEED` joins through `SEED`, and refuses admin queries.
-//! - `--member [SEED]` uses only remoting and membership, and takes commands from standard input.
 //! - `--host URL [SEED]` hosts persistent entities, and takes commands from standard input.
 //! - `--readable-host URL [SEED]` also makes the states readable, and indexes them.
 //! - `--evolving URL [SEED]` hosts an entity whose types differ between the two versions.
 //! - `--client [SEED]…` takes commands as a client of such hosts.
-//! - `--ledger-host URL` hosts the ledger, an application that adopts the newest features.
+//! - `--ledger-host URL` hosts the ledger, an application that uses many features together.
 //! - `--ledger-client URL NUMBER` puts load on the ledger. Each client needs its own number.
 //! - `--database` runs a PostgreSQL server instead of a node, and prints its URL.
 #![expect(clippy::print_stdout, reason = "the script reads the address")]
-#![allow(deprecated, unexpected_cfgs, reason = "earlier releases compile this code too")]
+#![allow(unexpected_cfgs, reason = "`builds.py` sets `released`")]
 
-#[cfg(all(feature = "cli", not(lacks = "collections")))]
 #[path = "node/evolving.rs"]
 mod evolving;
-#[cfg(all(feature = "cli", not(lacks = "collections")))]
 #[path = "node/ledger/mod.rs"]
 mod ledger;
-#[path = "node/member.rs"]
-mod member;
-#[cfg(feature = "cli")]
 #[path = "node/operated.rs"]
 mod operated;
-#[cfg(all(feature = "cli", not(lacks = "receipts")))]
 #[path = "node/states.rs"]
 mod states;
-#[cfg(feature = "cli")]
 #[path = "node/storage.rs"]
 mod storage;
 
@@ -44,26 +33,18 @@ use std::error::Error;
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     match &std::env::args().skip(1).collect::<Vec<_>>()[..] {
-        #[cfg(feature = "cli")]
         [] => operated::run(&[]).await,
-        #[cfg(feature = "cli")]
         [mode, seeds @ ..] if mode == "--no-admin" => operated::run(seeds).await,
-        [mode, seeds @ ..] if mode == "--member" => member::run(seeds).await,
-        #[cfg(feature = "cli")]
         [mode, url, seeds @ ..] if mode == "--host" || mode == "--readable-host" => {
             storage::run_host(url, seeds).await
         }
-        #[cfg(all(feature = "cli", not(lacks = "collections")))]
         [mode, url, seeds @ ..] if mode == "--evolving" => evolving::run(url, seeds).await,
-        #[cfg(all(feature = "cli", not(lacks = "collections")))]
         [mode, url] if mode == "--ledger-host" => ledger::host::run(url).await,
-        #[cfg(all(feature = "cli", not(lacks = "collections")))]
         [mode, url, number] if mode == "--ledger-client" => {
             ledger::client::run(url, number.parse()?).await
         }
-        #[cfg(all(feature = "cli", not(lacks = "receipts")))]
         [mode, seeds @ ..] if mode == "--client" => storage::run_client(seeds).await,
-        #[cfg(all(feature = "cli", feature = "testkit", unix))]
+        #[cfg(all(feature = "testkit", unix))]
         [mode] if mode == "--database" => storage::run_database(),
         _ => Err("unknown mode".into()),
     }

@@ -8,7 +8,6 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass
-from enum import Enum
 from pathlib import Path
 
 # In seconds. Far longer than any step takes, so that only a hang causes a timeout.
@@ -23,18 +22,6 @@ class CheckError(Exception):
     """A command did not have the expected result."""
 
 
-class Capability(Enum):
-    """What a release has added. `node.rs` tests for the values with `cfg(lacks = "…")`."""
-
-    # Also PostgreSQL and the command line.
-    ENTITIES = "entities"
-    # Also reminders, timers, the roster and clients with seeds.
-    POSTS = "posts"
-    # `ask_once`, and also requests, reads, edits and indexes.
-    RECEIPTS = "receipts"
-    COLLECTIONS = "collections"
-
-
 @dataclass(frozen=True)
 class Version:
     """The programs of one version. The name is `old` or `new`."""
@@ -42,10 +29,6 @@ class Version:
     name: str
     cli: Path
     node: Path
-    lacks: frozenset[Capability] = frozenset()
-
-    def has(self, capability: Capability) -> bool:
-        return capability not in self.lacks
 
 
 @dataclass(frozen=True)

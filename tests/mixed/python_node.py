@@ -1,4 +1,4 @@
-"""A Python node of the mixed-version tests, which uses only what the old wheel has.
+"""A Python node of the mixed-version tests, which runs with either wheel.
 
 The arguments are the name of the version, a database URL or `client`, and the seeds. The node
 prints its address, and then answers each line of its input with a line of JSON.

@@ -1,12 +1,11 @@
-"""Tests idempotent asks and requests during an upgrade, from a version that may lack both."""
+"""Tests idempotent asks and requests during an upgrade."""
 
 import json
 from collections import Counter
-from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
 
-from processes import Capability, CheckError, Node, Version, eventually, start
+from processes import CheckError, Node, Version, eventually, start
 from storage import KEYS, ask, request, require_equal, shut_down
 
 
@@ -17,7 +16,6 @@ class RolloutScenario:
     """
 
     def __init__(self, old: Version, new: Version, url: str, cleanup: ExitStack) -> None:
-        self.old_version = old
         self.old = start(old, cleanup, "--host", url)
         ask(self.old, KEYS[0], "get")
         self.start_new = partial(start, new, cleanup, "--host", url)
@@ -29,28 +27,13 @@ class RolloutScenario:
 
     def run(self) -> None:
         """Runs all checks."""
-        for check in self.checks():
+        for check in (
+            self.either_owner_applies_once_through_either_gateway,
+            self.requests_between_versions_have_one_outcome,
+            self.receipts_of_old_owner_apply_after_upgrade,
+        ):
             print(f"rollout: {check.__name__}", flush=True)
             check()
-
-    def checks(self) -> list[Callable[[], None]]:
-        if self.old_version.has(Capability.RECEIPTS):
-            return [
-                self.either_owner_applies_once_through_either_gateway,
-                self.requests_between_versions_have_one_outcome,
-                self.receipts_of_old_owner_apply_after_upgrade,
-            ]
-        old_reads_posts = self.old_version.has(Capability.POSTS)
-        return [
-            self.old_owner_is_unsupported,
-            self.old_gateway_is_unsupported,
-            self.new_owner_applies_once_beside_old_host,
-            self.request_is_stored,
-            *([self.old_host_retries_request] if old_reads_posts else []),
-            self.old_host_has_applied_nothing,
-            self.request_has_one_outcome_after_upgrade,
-            self.unsupported_id_applies_once_after_upgrade,
-        ]
 
     def either_owner_applies_once_through_either_gateway(self) -> None:
         for host in (self.old, self.new):
@@ -73,50 +56,6 @@ class RolloutScenario:
             require_equal(self.ask_once(self.old_key, "once", host), {"old once"})
             require_equal(self.ask_once(self.new_key, "once", host), {"new once"})
         self.require_requests_finished()
-        for host in hosts:
-            shut_down(host)
-
-    def old_owner_is_unsupported(self) -> None:
-        require_equal(self.ask_once(self.old_key, "once", self.new), {"unsupported"})
-
-    def old_gateway_is_unsupported(self) -> None:
-        # The first ask precedes the client's handshake with the gateway, and the others follow it.
-        for key in (self.old_key, self.new_key, self.old_key):
-            answer = request(self.client, f"once {key} once {self.old.address}")
-            require_equal(answer, "unsupported")
-            self.require_received(key)
-
-    def new_owner_applies_once_beside_old_host(self) -> None:
-        require_equal(self.ask_once(self.new_key, "early", self.new), {"new early"})
-
-    def request_is_stored(self) -> None:
-        ask(self.new, self.new_key, f"request:{self.old_key}")
-        require_equal(len(self.attempts(self.old_key)), 1)
-
-    def old_host_retries_request(self) -> None:
-        eventually(lambda: require_equal(sum(self.attempts(self.old_key)) >= 2, True))
-
-    def old_host_has_applied_nothing(self) -> None:
-        self.require_received(self.old_key)
-        self.require_received(self.new_key, "early")
-        require_equal(request(self.old, "unknown"), "0")
-
-    def request_has_one_outcome_after_upgrade(self) -> None:
-        shut_down(self.old)
-        eventually(lambda: require_equal(self.attempts(self.old_key), []))
-        eventually(lambda: require_equal(self.attempts(self.new_key), []))
-        self.require_received(self.old_key, "requested")
-        self.require_received(self.new_key, "early", "replied")
-
-    def unsupported_id_applies_once_after_upgrade(self) -> None:
-        hosts = (self.new, self.start_new(self.new.address))
-        wait_for_balance(*hosts)
-        for host in hosts:
-            require_equal(self.ask_once(self.old_key, "once", host), {"new requested once"})
-            require_equal(self.ask_once(self.new_key, "once", host), {"new early replied once"})
-            require_equal(self.ask_once(self.new_key, "early", host), {"new early"})
-        self.require_received(self.old_key, "requested", "once")
-        self.require_received(self.new_key, "early", "replied", "once")
         for host in hosts:
             shut_down(host)
 

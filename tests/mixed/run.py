@@ -1,14 +1,12 @@
 #!/usr/bin/env python3
-"""Tests the command line and nodes of earlier releases against the current version.
+"""Tests the command line and nodes of the released version against the current version.
 
-Each release in turn is the old version, which is built from the git history. The new version is
-built from the working tree. Each command line operates a cluster with nodes of both versions. The
-checks rely on exit codes, JSON keys and addresses, not on wording. Then entity hosts of both
-versions share a database, through deploys and rollbacks. The two oldest releases have no entities,
-and are tested only as members.
+The old version is the release, which is built from the git history. The new version is built from
+the working tree. Each command line operates a cluster with nodes of both versions. The checks rely
+on exit codes, JSON keys and addresses, not on wording. Then entity hosts of both versions share a
+database, through deploys and rollbacks.
 
-By default, the script uses the oldest release and the two newest. `--all-releases` adds the others.
-With `--build`, the script only builds the releases.
+With `--build`, the script only builds the release.
 """
 
 import argparse
@@ -22,22 +20,11 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from builds import DEFAULT_RELEASES, RELEASES, build_new, build_release
+from builds import build_new, build_release
 from layouts import LayoutsScenario
 from ledger import LedgerScenario
 from load import LoadScenario
-from membership import MembershipScenario
-from processes import (
-    ENVIRONMENT,
-    TIMEOUT,
-    Capability,
-    CheckError,
-    Node,
-    Version,
-    eventually,
-    start,
-    stop,
-)
+from processes import ENVIRONMENT, TIMEOUT, CheckError, Node, Version, eventually, start, stop
 from rollout import RolloutScenario
 from states import StatesScenario
 from storage import CollectionsScenario, RollbackScenario, StorageScenario, request, require_equal
@@ -47,19 +34,17 @@ class Runnable(Protocol):
     def run(self) -> None: ...
 
 
-# The scenarios that get a database of their own, each with the capability that the old version
-# needs. Their arguments are the old version, the new version, the URL and the cleanup.
-DATABASE_SCENARIOS: list[
-    tuple[Capability, Callable[[Version, Version, str, ExitStack], Runnable]]
-] = [
-    (Capability.ENTITIES, StorageScenario),
-    (Capability.POSTS, RollbackScenario),
-    (Capability.POSTS, CollectionsScenario),
-    (Capability.COLLECTIONS, LayoutsScenario),
-    (Capability.ENTITIES, RolloutScenario),
-    (Capability.ENTITIES, StatesScenario),
-    (Capability.RECEIPTS, LoadScenario),
-    (Capability.COLLECTIONS, LedgerScenario),
+# The scenarios that get a database of their own. Their arguments are the old version, the new
+# version, the URL and the cleanup.
+DATABASE_SCENARIOS: list[Callable[[Version, Version, str, ExitStack], Runnable]] = [
+    StorageScenario,
+    RollbackScenario,
+    CollectionsScenario,
+    LayoutsScenario,
+    RolloutScenario,
+    StatesScenario,
+    LoadScenario,
+    LedgerScenario,
 ]
 
 # Exit codes of the command line.
@@ -181,7 +166,7 @@ class Scenario:
         self.cli("ping", "--json").fields("ms")
         self.cli("associations", "--json").rows("peer", "state", "sent", "received")
         self.cli("entities", "--json").rows()
-        self.cli("set-aside", "--json").rows()
+        self.cli("parked", "--json").rows()
         self.cli("events", "--json").fields("entries", "missed", "last")
         self.cli("dead-letters", "--json").fields("entries", "missed", "last")
         self.cli("where", "unknown-kind", "key", code=REFUSED)
@@ -208,11 +193,9 @@ class Scenario:
         top.require(answered == {self.entry.address, peer}, "metrics of the two nodes with admin")
 
     def client_asks_actor(self) -> None:
-        """The actor of a new node serves a `protocol!`, which an old client does not know."""
-        if self.own.has(Capability.RECEIPTS):
-            client = self.start(self.own, "--client")
-            require_equal(request(client, f"double {self.entry.address} 21"), "42")
-            stop(client.process)
+        client = self.start(self.own, "--client")
+        require_equal(request(client, f"double {self.entry.address} 21"), "42")
+        stop(client.process)
 
     def leave_removes_member(self) -> None:
         for version in (self.own, self.other):
@@ -231,8 +214,7 @@ class Scenario:
         eventually(self.require_peer_named)
         eventually(self.require_peer_unreachable)
         eventually(self.require_peer_named)
-        if self.other.name == "new":
-            eventually(self.require_unreachable_diagnostic)
+        eventually(self.require_unreachable_diagnostic)
         text = self.cli("explain", code=PROBLEM_FOUND)
         text.require(self.peer.address in text.result.stdout, f"a mention of {self.peer.address}")
 
@@ -279,8 +261,7 @@ class Scenario:
         output.require(is_named, f"a problem that names {self.peer.address}")
 
     def require_unreachable_diagnostic(self) -> None:
-        """Checks the typed report, which needs the new command line and a new entry node."""
-        output = self.cli("explain", "--json", code=PROBLEM_FOUND, version=self.other)
+        output = self.cli("explain", "--json", code=PROBLEM_FOUND)
         rows = output.rows("diagnostics")
         diagnostics = [diagnostic for row in rows for diagnostic in row["diagnostics"]]
         found = [(entry["code"], entry["subject"]["name"]) for entry in diagnostics]
@@ -293,16 +274,9 @@ class Scenario:
         unreachable = [address_of(row) for row in members if not row["is_reachable"]]
         output.require(unreachable == [self.peer.address], f"{self.peer.address} unreachable")
 
-    def cli(
-        self,
-        *arguments: str,
-        at: Node | None = None,
-        code: int = OK,
-        version: Version | None = None,
-    ) -> Output:
+    def cli(self, *arguments: str, at: Node | None = None, code: int = OK) -> Output:
         """Runs the command line against a node, by default `entry`, and checks the exit code."""
-        program = (version or self.own).cli
-        command = [str(program), "--node", (at or self.entry).address, *arguments]
+        command = [str(self.own.cli), "--node", (at or self.entry).address, *arguments]
         result = subprocess.run(
             command,
             stdin=subprocess.DEVNULL,
@@ -329,17 +303,10 @@ def address_of(member: dict[str, Any]) -> str:
 
 
 def run_scenarios(old: Version, new: Version) -> None:
-    """Runs each scenario that the old version supports."""
-    if not old.has(Capability.ENTITIES):
-        with ExitStack() as cleanup:
-            MembershipScenario(old, new, cleanup).run()
-        return
     for own, other in ((old, new), (new, old)):
         with ExitStack() as cleanup:
             Scenario(own, other, cleanup).run()
-    for needed, scenario in DATABASE_SCENARIOS:
-        if not old.has(needed):
-            continue
+    for scenario in DATABASE_SCENARIOS:
         with ExitStack() as cleanup:
             url = start(new, cleanup, "--database").address
             if url == "none":
@@ -349,24 +316,15 @@ def run_scenarios(old: Version, new: Version) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description="Tests releases against the working tree.")
-    parser.add_argument("--build", action="store_true", help="only build the releases")
-    parser.add_argument(
-        "--all-releases",
-        action="store_true",
-        help="use every release, instead of the oldest and the two newest",
-    )
+    parser = argparse.ArgumentParser(description="Tests the release against the working tree.")
+    parser.add_argument("--build", action="store_true", help="only build the release")
     arguments = parser.parse_args()
     # Unwinding stops the nodes.
     signal.signal(signal.SIGTERM, lambda number, _frame: sys.exit(128 + number))
-    releases = RELEASES if arguments.all_releases else DEFAULT_RELEASES
-    versions = {release.commit: build_release(release) for release in releases}
+    old = build_release()
     if arguments.build:
         return
-    new = build_new()
-    for commit, old in versions.items():
-        print(f"mixed versions: the old version is {commit}", flush=True)
-        run_scenarios(old, new)
+    run_scenarios(old, build_new())
     print("mixed versions: ok")
 
 

@@ -1,17 +1,17 @@
-"""Tests reads, observers, indexes and edits beside a version that may lack them."""
+"""Tests reads, observers, indexes and edits in a cluster with hosts of both versions."""
 
 import json
 import time
 from contextlib import ExitStack
 from functools import partial
 
-from processes import POLL_INTERVAL, TIMEOUT, Capability, CheckError, Node, Version, start
+from processes import POLL_INTERVAL, TIMEOUT, CheckError, Node, Version, start
 from rollout import key_of, wait_for_balance
 from storage import KEYS, ask, request, require_equal, shut_down
 
 
 class StatesScenario:
-    """A deploy, a rollback and a second deploy. The new hosts index each state by its last message.
+    """A deploy, a rollback and a second deploy. The hosts index each state by its last message.
 
     Each check continues with the cluster that the previous check left.
     """
@@ -21,36 +21,25 @@ class StatesScenario:
         self.start_client = partial(start, new, cleanup, "--client")
         # The expected state of each entity.
         self.states: dict[str, str] = {}
-        self.old_reads = old.has(Capability.RECEIPTS)
-        self.old_serves_catalog = old.has(Capability.POSTS)
-        self.old = start(old, cleanup, "--readable-host" if self.old_reads else "--host", url)
-        # If the old version lacks indexes, only a build can index "untouched".
+        self.old = start(old, cleanup, "--readable-host", url)
         self.write(self.old, "first", *KEYS, "untouched", "forgotten")
         self.client = self.start_client()
 
     def run(self) -> None:
-        """Runs all checks. A client's `find` needs the catalog, from which it picks a gateway."""
-        if self.old_reads:
-            read_at_old_gateway = self.old_gateway_reads
-            edit_at_old_owner = self.old_owner_applies_edits
-            find_at_old_gateway = self.find_at_old_gateway_is_exact
-        else:
-            read_at_old_gateway = self.old_gateway_is_unsupported
-            edit_at_old_owner = self.edits_at_old_owner_are_unsupported
-            find_at_old_gateway = self.find_at_old_gateway_is_unsupported
+        """Runs all checks."""
         for check in (
-            read_at_old_gateway,
-            self.deploy_completes_index,
-            read_at_old_gateway,
+            self.old_gateway_reads,
+            self.deploy_keeps_index,
+            self.old_gateway_reads,
             self.find_includes_writes_of_both_versions,
-            *([self.client_finds_all_or_nothing] if self.old_serves_catalog else []),
+            self.client_finds_through_either_seed,
             self.read_includes_writes_of_both_versions,
             self.observers_follow_owners_of_both_versions,
-            edit_at_old_owner,
+            self.old_owner_applies_edits,
             self.new_owner_purges_beside_old_host,
             self.old_host_writes_alone_after_rollback,
-            *([find_at_old_gateway] if self.old_serves_catalog else []),
-            self.deploy_completes_index,
+            self.find_at_old_gateway_is_exact,
+            self.deploy_keeps_index,
             self.observer_outlasts_old_owner,
             self.index_is_exact_after_upgrade,
         ):
@@ -63,16 +52,10 @@ class StatesScenario:
                 answer = request(self.client, f"{call} {key} {self.old.address}")
                 require_equal(answer, json.dumps(self.states[key]))
 
-    def old_gateway_is_unsupported(self) -> None:
-        for key in KEYS:
-            for call in ("read", "observe"):
-                answer = request(self.client, f"{call} {key} {self.old.address}")
-                require_equal(answer, "unsupported")
-
-    def deploy_completes_index(self) -> None:
+    def deploy_keeps_index(self) -> None:
         self.new = self.start_new(self.old.address)
         # Until the new host owns a shard, its queries go to the old host.
-        self.wait_for_index(self.new, "unsupported")
+        self.wait_for_index(self.new)
         wait_for_balance(self.old, self.new)
         self.old_key = key_of(self.old, self.new)
         self.new_key = key_of(self.new, self.new)
@@ -81,14 +64,13 @@ class StatesScenario:
     def find_includes_writes_of_both_versions(self) -> None:
         for number, key in enumerate(KEYS):
             self.write(self.old, f"mixed{number % 3}", key, f"mixed-{key}")
-            self.check_index(self.new, "building")
-        self.wait_for_index(self.new)
+            self.check_index(self.new)
 
-    def client_finds_all_or_nothing(self) -> None:
+    def client_finds_through_either_seed(self) -> None:
         for number, seed in enumerate((self.old, self.new)):
             client = self.start_client(seed.address)
             self.write(self.old, f"seed{number}", self.old_key, self.new_key)
-            self.check_index(client, "building", "unsupported")
+            self.check_index(client)
             shut_down(client)
 
     def read_includes_writes_of_both_versions(self) -> None:
@@ -111,13 +93,6 @@ class StatesScenario:
         self.wait_for_index(self.new)
         self.purge(self.old_key)
 
-    def edits_at_old_owner_are_unsupported(self) -> None:
-        before = ask(self.new, self.old_key, "get")
-        require_equal(request(self.new, f"purge {self.old_key}"), "unsupported")
-        require_equal(request(self.new, f"update {self.old_key}"), "unsupported")
-        require_equal(ask(self.new, self.old_key, "get"), before)
-        self.require_state("read", self.old_key)
-
     def new_owner_purges_beside_old_host(self) -> None:
         self.purge(self.new_key)
         self.wait_for_index(self.new)
@@ -134,11 +109,6 @@ class StatesScenario:
     def find_at_old_gateway_is_exact(self) -> None:
         client = self.start_client(self.old.address)
         self.wait_for_index(client)
-        shut_down(client)
-
-    def find_at_old_gateway_is_unsupported(self) -> None:
-        client = self.start_client(self.old.address)
-        require_equal(request(client, "find"), "unsupported")
         shut_down(client)
 
     def observer_outlasts_old_owner(self) -> None:
@@ -192,10 +162,10 @@ class StatesScenario:
             require_equal(answer, json.dumps(expected))
         return True
 
-    def wait_for_index(self, node: Node, *errors: str) -> None:
+    def wait_for_index(self, node: Node) -> None:
         """Waits for a complete index. Unlike `eventually`, fails on the first wrong result."""
         deadline = time.monotonic() + TIMEOUT
-        while not self.check_index(node, "building", *errors):
+        while not self.check_index(node, "building"):
             if time.monotonic() > deadline:
                 raise CheckError(f"the index is not complete: {request(node, 'find')}")
             time.sleep(POLL_INTERVAL)

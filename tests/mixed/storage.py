@@ -5,17 +5,7 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
 
-from processes import (
-    TIMEOUT,
-    Capability,
-    CheckError,
-    Node,
-    Version,
-    eventually,
-    read_line,
-    start,
-    stop,
-)
+from processes import TIMEOUT, CheckError, Node, Version, eventually, read_line, start, stop
 
 # The entities of the scenario, which are spread over the 16 shards.
 KEYS = [f"key{number}" for number in range(16)]
@@ -32,12 +22,10 @@ class Entity:
 class StorageScenario:
     """Entity hosts of both versions on one PostgreSQL database.
 
-    The old version may lack reminders, posts and timers. Each check continues with the cluster that
-    the previous check left.
+    Each check continues with the cluster that the previous check left.
     """
 
     def __init__(self, old: Version, new: Version, url: str, cleanup: ExitStack) -> None:
-        self.old_has_posts = old.has(Capability.POSTS)
         self.start_old = partial(start, old, cleanup, "--host", url)
         # The old version creates the tables, and keeps running while the new version migrates them.
         self.old = self.start_old()
@@ -49,16 +37,10 @@ class StorageScenario:
 
     def run(self) -> None:
         """Runs all checks."""
-        if self.old_has_posts:
-            at_old_host = [self.timers_move_to_restarted_old_host, self.both_hosts_deliver_rows]
-        else:
-            at_old_host = [
-                self.timers_moving_to_restarted_old_host_become_dead_letters,
-                self.rows_wait_on_old_host,
-            ]
         for check in (
             self.both_hosts_write_after_migration,
-            *at_old_host,
+            self.timers_move_to_restarted_old_host,
+            self.both_hosts_deliver_rows,
             self.rows_are_delivered_once_their_shard_moves,
             self.either_version_takes_over_after_a_crash,
         ):
@@ -73,28 +55,6 @@ class StorageScenario:
         require_once(entities, "first", "second", "third")
 
     def timers_move_to_restarted_old_host(self) -> None:
-        self.restart_old_host_with_timers_set()
-        for host in (self.old, self.new):
-            require_equal(request(host, "lost"), "0")
-        eventually(lambda: require_equal(request(self.new, "roster"), "true"))
-        require_equal(request(self.old, "unknown"), "0")
-
-    def both_hosts_deliver_rows(self) -> None:
-        before = self.ask_all(self.new, "get")
-        sender = next(key for key in KEYS if key not in self.moved)
-        for key in KEYS:
-            ask(self.new, sender, f"post:{key}")
-        eventually(lambda: self.require_deliveries(before, reminders=2))
-
-    def timers_moving_to_restarted_old_host_become_dead_letters(self) -> None:
-        self.restart_old_host_with_timers_set()
-        require_equal(request(self.new, "lost"), str(len(self.moved)))
-        require_equal(request(self.old, "lost"), "0")
-        # The old host has closed the roster by joining, and has received none of its frames.
-        require_equal(request(self.new, "roster"), "false")
-        require_equal(request(self.old, "unknown"), "0")
-
-    def restart_old_host_with_timers_set(self) -> None:
         shut_down(self.old)
         self.ask_all(self.new, "schedule")
         require_equal(request(self.new, "lost"), "0")
@@ -106,15 +66,17 @@ class StorageScenario:
         require_equal({entity.version for entity in entities.values()}, {"old", "new"})
         require_once(entities, "first", "second", "third", "fourth")
         self.moved = {key: entity for key, entity in entities.items() if entity.version == "old"}
+        for host in (self.old, self.new):
+            require_equal(request(host, "lost"), "0")
+        eventually(lambda: require_equal(request(self.new, "roster"), "true"))
+        require_equal(request(self.old, "unknown"), "0")
 
-    def rows_wait_on_old_host(self) -> None:
+    def both_hosts_deliver_rows(self) -> None:
         before = self.ask_all(self.new, "get")
-        stayed = {key: entity for key, entity in before.items() if key not in self.moved}
+        sender = next(key for key in KEYS if key not in self.moved)
         for key in KEYS:
-            ask(self.new, next(iter(stayed)), f"post:{key}")
-        # Meanwhile, the new host scans the database for due rows at least once.
-        eventually(lambda: self.require_deliveries(stayed, reminders=7))
-        require_equal({key: ask(self.new, key, "get") for key in self.moved}, self.moved)
+            ask(self.new, sender, f"post:{key}")
+        eventually(lambda: self.require_deliveries(before, reminders=2))
 
     def rows_are_delivered_once_their_shard_moves(self) -> None:
         shut_down(self.old)
@@ -149,7 +111,7 @@ class StorageScenario:
 
 
 class RollbackScenario:
-    """A deploy and a rollback between two versions that both deliver stored messages."""
+    """A deploy and a rollback while reminders and posts are pending."""
 
     def __init__(self, old: Version, new: Version, url: str, cleanup: ExitStack) -> None:
         self.starts = [partial(start, version, cleanup, "--host", url) for version in (old, new)]
@@ -191,14 +153,14 @@ class RollbackScenario:
 
 
 class CollectionsScenario:
-    """A deploy, a rollback and a second deploy. The old version may lack collections."""
+    """A deploy, a rollback and a second deploy, in which each version changes the rows."""
 
     def __init__(self, old: Version, new: Version, url: str, cleanup: ExitStack) -> None:
         self.old = old
         self.new = new
         self.cleanup = cleanup
         # A client can read the rows only if the states are readable.
-        self.arguments = ("--readable-host" if old.has(Capability.COLLECTIONS) else "--host", url)
+        self.arguments = ("--readable-host", url)
 
     def run(self) -> None:
         """Replaces the only host three times."""
@@ -210,14 +172,14 @@ class CollectionsScenario:
             ask(host, key, "put:1")
         host = self.replace(host, self.old)
         ask(host, "kept", "second")
+        ask(host, "kept", "put:2")
         ask(host, "forgotten", "forget")
         ask(host, "forgotten", "again")
         client = start(self.new, self.cleanup, "--client")
-        rows = "1" if self.old.has(Capability.COLLECTIONS) else "unsupported"
-        require_equal(request(client, f"rows kept {host.address}"), rows)
+        require_equal(request(client, f"rows kept {host.address}"), "2")
         host = self.replace(host, self.new)
-        for key, ids in (("kept", ["1", "2"]), ("forgotten", ["2"])):
-            ask(host, key, "put:2")
+        for key, ids in (("kept", ["1", "2", "3"]), ("forgotten", ["3"])):
+            ask(host, key, "put:3")
             require_equal(list(ask(host, key, "list").received), ids)
         require_once({"kept": ask(host, "kept", "get")}, "first", "second")
         shut_down(host)

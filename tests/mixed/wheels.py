@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Tests the Python package of an earlier release in one cluster with the current package.
+"""Tests the Python package of the released version in one cluster with the current package.
 
 The old wheel is built from the git history. The new wheel is the one that `python/check --build`
 has installed. With `--build`, the script only builds the old wheel.
@@ -13,12 +13,18 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from builds import RELEASE_ENVIRONMENT, ROOT, TARGET, build_new, current_python, extract
+from builds import (
+    RELEASE_ENVIRONMENT,
+    RELEASED,
+    ROOT,
+    TARGET,
+    build_new,
+    current_python,
+    extract_release,
+)
 from processes import CheckError, Node, Version, eventually, start
 from storage import KEYS, request, require_equal, shut_down
 
-# The first release with entities and tasks in Python.
-WHEEL_COMMIT = "fb821a0"
 PROGRAM = str(ROOT / "tests/mixed/python_node.py")
 
 
@@ -88,12 +94,12 @@ def call(node: Node, command: str) -> Any:
 
 def build_old_wheel() -> Path:
     """Installs the old wheel into its own environment once, and returns the interpreter."""
-    environment = TARGET / "mixed" / f"{WHEEL_COMMIT}-environment"
+    environment = TARGET / "mixed" / f"{RELEASED}-environment"
     python = environment / "bin/python"
     stamp = environment / "installed"
     if stamp.exists() and python.exists():
         return python
-    source = extract(WHEEL_COMMIT)
+    source = extract_release()
     subprocess.run([sys.executable, "-m", "venv", "--clear", environment], check=True)
     options = ["--quiet", "--disable-pip-version-check"]
     profile = "--config-settings=build-args=--locked --profile=dev"

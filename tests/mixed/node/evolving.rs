@@ -1,4 +1,4 @@
-//! An entity whose state and message have other layouts in a release than in the current version.
+//! An entity whose state and message have other layouts in the release than in the current version.
 
 use std::error::Error;
 use std::io;
@@ -21,7 +21,7 @@ struct Game {
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Seats {
-    /// The current version must keep this field, and a release must find it again.
+    /// The current version must keep this field, and the release must find it again.
     #[cfg(released)]
     streak: u32,
     moves: Vec<u32>,

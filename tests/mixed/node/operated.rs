@@ -11,18 +11,14 @@ use tellwire::node::{Context, Peers};
 
 use super::endpoint;
 
-// The callers of a release do not know that the current version serves a protocol.
-#[cfg(not(released))]
 tellwire::protocol! {
     Doubler, trait DoublerActor {
         double: u64 => u64,
     }
 }
 
-#[cfg(not(released))]
 struct Double;
 
-#[cfg(not(released))]
 impl DoublerActor for Double {
     async fn double(&mut self, number: u64, _: &mut Context) -> Result<u64, tellwire::BoxError> {
         Ok(2 * number)
@@ -43,11 +39,6 @@ pub(super) async fn run(seeds: &[String]) -> Result<(), Box<dyn Error>> {
     };
     let node = builder.start().await?;
 
-    #[cfg(released)]
-    let double = async |number: u64, cx: &mut Context| cx.reply(&(2 * number));
-    #[cfg(released)]
-    let actor = node.spawn("/user/double", double)?;
-    #[cfg(not(released))]
     let actor = node.serve(Doubler, "/user/double", || Double).spawn()?;
     node.group("doublers").join(actor.path())?;
 

@@ -3,13 +3,10 @@
 use std::error::Error;
 
 use tellwire::Node;
-#[cfg(not(lacks = "collections"))]
-use tellwire::entity::{Collection, Span};
-use tellwire::entity::{EditError, Query, ReadError, StateStream};
+use tellwire::entity::{Collection, EditError, Query, ReadError, Span, StateStream};
 
 use super::storage::{KIND, TIMEOUT};
 
-#[cfg(not(lacks = "collections"))]
 pub(super) const LINES: Collection<u64, ()> = Collection::new("lines");
 pub(super) const INDEX: &str = "last";
 
@@ -30,7 +27,6 @@ impl Reader {
         let result = match command {
             ["find", prefix @ ..] => find(node, &prefix.concat()).await,
             ["read", key, gateway @ ..] => entity(key, gateway)?.read(TIMEOUT).await.map(json),
-            #[cfg(not(lacks = "collections"))]
             ["rows", key, gateway @ ..] => {
                 let page = entity(key, gateway)?.read_rows(LINES, Span::all(), TIMEOUT).await;
                 page.map(|page| page.entries.len().to_string())
@@ -43,7 +39,6 @@ impl Reader {
             _ => return Err("unknown command".into()),
         };
         Ok(result.unwrap_or_else(|error| match error {
-            ReadError::Unsupported => "unsupported".to_owned(),
             ReadError::IndexBuilding(_) => "building".to_owned(),
             error => format!("failed {error:?}"),
         }))
@@ -53,7 +48,6 @@ impl Reader {
 pub(super) fn describe_edit(result: Result<(), EditError>) -> String {
     match result {
         Ok(()) => "done".to_owned(),
-        Err(EditError::Unsupported) => "unsupported".to_owned(),
         Err(error) => format!("failed {error:?}"),
     }
 }

@@ -4,21 +4,18 @@ use std::error::Error;
 use std::io;
 use std::time::Duration;
 
-use tellwire::Node;
+use tellwire::entity::{EntityRef, Span};
 use tellwire::event::Reason;
-use tellwire::node::Context;
-use tellwire::service::journal::Store;
+use tellwire::node::{Context, Peers};
+use tellwire::time::Schedule;
+use tellwire::{Node, Store};
 
 use super::endpoint;
-#[cfg(not(lacks = "collections"))]
-use super::states::LINES;
-#[cfg(not(lacks = "receipts"))]
-use super::states::{INDEX, Reader, describe_edit};
+use super::states::{INDEX, LINES, Reader, describe_edit};
 
 pub(super) const KIND: &str = "log";
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 /// Short, so that a write that a crash has swallowed does not hold up the load for long.
-#[cfg(not(lacks = "receipts"))]
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Prints the URL of a new database, or `none` if PostgreSQL is not installed.
@@ -39,26 +36,21 @@ pub(super) async fn run_host(url: &str, seeds: &[String]) -> Result<(), Box<dyn 
     let seed = seeds.first().map_or(Ok(node.address()), |seed| seed.parse())?;
     node.cluster().join([seed]).await?;
     let entities = node.entities_with(KIND, String::new(), handle);
-    #[cfg(not(lacks = "receipts"))]
     let entities = if std::env::args().any(|argument| argument == "--readable-host") {
         entities.readable().index(INDEX, |log: &String| log.rsplit(' ').next().map(String::from))
     } else {
         entities
     };
-    #[cfg(not(lacks = "collections"))]
-    let entities = entities.collection(LINES);
-    #[cfg(not(lacks = "receipts"))]
-    let mut reader = Reader::default();
-    let entities = entities.shards(16).kept_in(&store).start()?;
+    let entities = entities.collection(LINES).shards(16).persist_in(&store).start()?;
     let visits = node.journal::<String>("visits", &Store::in_memory())?;
-    visits.open_to(tellwire::node::Peers::Any);
+    visits.open_to(Peers::Any);
+    let mut reader = Reader::default();
     println!("{}", node.address());
 
     while let Some(line) = tokio::task::spawn_blocking(|| io::stdin().lines().next()).await? {
         let answer = match line?.split(' ').collect::<Vec<_>>()[..] {
             ["shards"] => entities.shards().len().to_string(),
             ["unknown"] => node.stats().unknown_frames.to_string(),
-            #[cfg(not(lacks = "posts"))]
             ["roster"] => node.cluster().explain().await?.failover.is_active().to_string(),
             ["lost"] => node.stats().dead_letters_for(Reason::UnknownManifest).to_string(),
             ["sync", peer] => {
@@ -69,26 +61,20 @@ pub(super) async fn run_host(url: &str, seeds: &[String]) -> Result<(), Box<dyn 
                 let reply = node.entity(KIND, key).ask(&message.to_owned(), TIMEOUT).await;
                 reply.unwrap_or_else(|error| format!("failed {error:?}"))
             }
-            #[cfg(not(lacks = "posts"))]
             ["owner", key] => {
                 let owner = node.entity(KIND, key).location();
                 owner.map_or("none".to_owned(), |owner| owner.to_string())
             }
-            #[cfg(not(lacks = "posts"))]
             ["attempts", key] => {
                 let pending = entities.pending(key).await?;
                 format!("{:?}", Vec::from_iter(pending.iter().map(|message| message.attempts)))
             }
-            #[cfg(not(lacks = "receipts"))]
             ["once", key, id] => ask_once(&node.entity(KIND, key), id).await,
-            #[cfg(not(lacks = "receipts"))]
             ["purge", key] => describe_edit(entities.purge(key, TIMEOUT).await),
-            #[cfg(not(lacks = "receipts"))]
             ["update", key] => {
                 let change = |log: &mut String| log.push_str(" updated");
                 describe_edit(entities.update(key, TIMEOUT, change).await)
             }
-            #[cfg(not(lacks = "receipts"))]
             ref command @ ["find" | "read" | "observe" | "next", ..] => {
                 reader.run(&node, command).await?
             }
@@ -97,11 +83,10 @@ pub(super) async fn run_host(url: &str, seeds: &[String]) -> Result<(), Box<dyn 
         println!("{answer}");
     }
     let report = node.shutdown(TIMEOUT).await;
-    if report.is_whole() { Ok(()) } else { Err(format!("{report:?}").into()) }
+    if report.is_clean() { Ok(()) } else { Err(format!("{report:?}").into()) }
 }
 
 /// Sends each call through the gateway that its command names. `find` and `write` need a seed.
-#[cfg(not(lacks = "receipts"))]
 pub(super) async fn run_client(seeds: &[String]) -> Result<(), Box<dyn Error>> {
     let node = Node::builder("Mixed").client().seeds(seeds).start().await?;
     let mut reader = Reader::default();
@@ -129,18 +114,13 @@ pub(super) async fn run_client(seeds: &[String]) -> Result<(), Box<dyn Error>> {
 }
 
 /// Sends an idempotent ask whose message is its ID.
-#[cfg(not(lacks = "receipts"))]
-async fn ask_once(entity: &tellwire::entity::EntityRef, id: &str) -> String {
-    match entity.ask_once(id, &id.to_owned(), TIMEOUT).await {
-        Ok(reply) => reply,
-        Err(tellwire::entity::AskOnceError::Unsupported) => "unsupported".to_owned(),
-        Err(error) => format!("failed {error:?}"),
-    }
+async fn ask_once(entity: &EntityRef, id: &str) -> String {
+    let reply = entity.ask_once(id, &id.to_owned(), TIMEOUT).await;
+    reply.unwrap_or_else(|error| format!("failed {error:?}"))
 }
 
 /// Sends an idempotent ask if there is an ID, and otherwise a plain ask.
-#[cfg(not(lacks = "receipts"))]
-async fn write(entity: &tellwire::entity::EntityRef, message: &str, id: Option<&str>) -> String {
+async fn write(entity: &EntityRef, message: &str, id: Option<&str>) -> String {
     let message = message.to_owned();
     if let Some(id) = id {
         let reply = entity.ask_once(id, &message, WRITE_TIMEOUT).await;
@@ -161,34 +141,26 @@ async fn handle(
     match message.split(':').collect::<Vec<_>>()[..] {
         ["get"] => {}
         ["forget"] => cx.forget(),
-        #[cfg(not(lacks = "posts"))]
         ["schedule"] => {
-            use tellwire::time::Schedule;
             let second = Duration::from_secs(1);
             cx.set_reminder("reminder", Schedule::every(second), &"reminder".to_owned())?;
             cx.start_timer("timer", Schedule::after(3_600 * second), &"timer".to_owned())?;
         }
-        #[cfg(not(lacks = "posts"))]
         ["post", key] => cx.post(&cx.resolve_entity(KIND, key), &"posted".to_owned())?,
-        #[cfg(not(lacks = "posts"))]
         ["relay", key, label] => {
             log.push_str(&format!(" {label}"));
             cx.post(&cx.resolve_entity(KIND, key), &format!("{label}-posted"))?;
         }
-        #[cfg(not(lacks = "receipts"))]
         ["request", key] => {
             let receiver = cx.resolve_entity(KIND, key);
             cx.request(&receiver, &"requested".to_owned(), &"outcome".to_owned())?;
         }
-        #[cfg(not(lacks = "receipts"))]
         ["outcome"] => {
             log.push_str(if cx.outcome::<String>()?.is_ok() { " replied" } else { " gave-up" });
         }
-        #[cfg(not(lacks = "collections"))]
         ["put", id] => cx.rows(LINES).put(id.parse()?, &())?,
-        #[cfg(not(lacks = "collections"))]
         ["list"] => {
-            let page = cx.rows(LINES).list(tellwire::entity::Span::all()).await?;
+            let page = cx.rows(LINES).list(Span::all()).await?;
             let ids = String::from_iter(page.entries.iter().map(|row| format!(" {}", row.id)));
             return Ok(cx.reply(&format!("{version}{ids}"))?);
         }

@@ -8,8 +8,8 @@ use tellwire::Node;
 use tellwire::entity::Span;
 
 use super::load::{Caller, Pattern};
-use super::release::{self, Account};
-use super::{ENTRIES, Feed, KIND};
+use super::release::Account;
+use super::{ENTRIES, Feed, KIND, follow_changes};
 use crate::storage::TIMEOUT;
 
 /// Answers each command with one line of JSON.
@@ -29,7 +29,7 @@ pub(crate) async fn run(url: &str, number: u64) -> Result<(), Box<dyn Error>> {
                 answer = json!(caller.deposit_in_each(keys, gate.parse()?).await);
             }
             ["calls"] => answer = json!(caller.take_calls().await),
-            ["follow"] => release::follow_changes(&node).await?,
+            ["follow"] => follow_changes(&node).await?,
             ["feed"] => answer = node.service(|_| Feed::default()).take().await,
             ["read", key] => answer = read(&node, key).await?,
             _ => return Err("unknown command".into()),

@@ -2,29 +2,36 @@
 
 use std::error::Error;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
 use tellwire::Node;
 use tellwire::event::Reason;
 use tellwire::membership::ClusterSettings;
+use tellwire::node::Peers;
 
-use super::{Feed, Gate, release};
+use super::settle::{Attempts, Settle};
+use super::{Feed, SHARDS, follow_changes, release};
 use crate::storage::TIMEOUT;
 
 /// Long enough that a busy machine gets no member evicted.
 const SILENCE: Duration = Duration::from_secs(30);
+/// Short, because a shutdown would wait in vain for the tasks at a closed gate.
+const STOP_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Answers each command with one line of JSON, and shuts down gracefully when the input closes.
 pub(crate) async fn run(url: &str) -> Result<(), Box<dyn Error>> {
     let mut settings = ClusterSettings::lan();
     settings.failover.silence = SILENCE;
     let builder = Node::builder("Mixed").listen("127.0.0.1:0").cluster_settings(settings);
-    let node = release::configure_host(builder).database(url).start().await?;
+    let node = builder.allow_subscribers(Peers::Trusted).database(url).start().await?;
     let accounts = release::host_accounts(&node)?;
-    let tasks = release::host_tasks(&node)?;
+    let attempts = Arc::new(Attempts::default());
+    let tasks = node.tasks_of(Settle(Arc::clone(&attempts))).shards(SHARDS);
+    let tasks = tasks.persist_in(&node.store()?).stop_timeout(STOP_TIMEOUT).start()?;
     let member = node.cluster().when_up().await?;
-    release::follow_changes(&node).await?;
+    follow_changes(&node).await?;
     println!("{}", member.node());
 
     while let Some(line) = tokio::task::spawn_blocking(|| io::stdin().lines().next()).await? {
@@ -41,8 +48,9 @@ pub(crate) async fn run(url: &str) -> Result<(), Box<dyn Error>> {
                 let limited = tasks.pending(&format!("limit/{key}")).await?;
                 println!("{}", limited.len() + accounts.pending(key).await?.len());
             }
+            ["attempts", tenant] => println!("{}", attempts.describe(tenant).await),
             ["open", gate] => {
-                node.service(|_| Gate::default()).0.send_replace(gate.parse()?);
+                attempts.open(gate.parse()?);
                 println!("null");
             }
             ["erase", key] => {

@@ -91,7 +91,7 @@ impl Caller {
     pub(super) async fn deposit_in_each(&self, keys: &[&str], gate: u8) -> Vec<Call> {
         let mut calls = JoinSet::new();
         for &key in keys {
-            let deposit = Deposit { gate, ..self.new_deposit() };
+            let deposit = Deposit { gate, ..self.new_deposit(key) };
             calls.spawn(self.clone().call(key.to_owned(), deposit, Method::AskOnce, TIMEOUT));
         }
         calls.join_all().await
@@ -108,7 +108,7 @@ impl Caller {
                 break;
             }
             // The periods are coprime to the number of keys, so each account gets each combination.
-            let deposit = Deposit { work, is_invalid: number % 5 == 0, ..self.new_deposit() };
+            let deposit = Deposit { work, is_invalid: number % 5 == 0, ..self.new_deposit(key) };
             let method = if number % 3 == 0 { Method::AskOnce } else { Method::Ask };
             let call = self.clone().call(key.clone(), deposit, method, timeout);
             let calls = Arc::clone(&self.calls);
@@ -125,8 +125,11 @@ impl Caller {
         running.join_all().await;
     }
 
-    fn new_deposit(&self) -> Deposit {
-        Deposit { amount: self.next_amount.fetch_add(1, Ordering::Relaxed), ..Deposit::default() }
+    fn new_deposit(&self, key: &str) -> Deposit {
+        // Accounts whose keys differ only after a `+` share a limit.
+        let tenant = key.split_once('+').map_or(key, |(tenant, _)| tenant).to_owned();
+        let amount = self.next_amount.fetch_add(1, Ordering::Relaxed);
+        Deposit { amount, tenant, ..Deposit::default() }
     }
 
     async fn call(self, key: String, deposit: Deposit, method: Method, timeout: Duration) -> Call {

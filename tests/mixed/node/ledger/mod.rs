@@ -1,8 +1,9 @@
-//! The ledger: an application whose new release adopts the newest features. `ledger.py` deploys the
-//! application, and rolls it back.
+//! The ledger: an application that uses many features together. `ledger.py` deploys a new release
+//! of the application with the current version of tellwire, and rolls both back.
 //!
-//! An account adds a row to its collection for each deposit, and starts a task that settles the
-//! deposit. The task's outcome adds a second row. This module has what both releases share.
+//! An account adds a row to its collection for each deposit, and starts a limited task that settles
+//! the deposit. The task's outcome adds a second row. Each row is also published. This module has
+//! what both releases share.
 
 pub(super) mod client;
 pub(super) mod host;
@@ -10,19 +11,22 @@ mod load;
 #[cfg_attr(released, path = "old.rs")]
 #[cfg_attr(not(released), path = "new.rs")]
 mod release;
+mod settle;
 
 use std::error::Error;
 use std::fmt;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tellwire::BoxError;
 use tellwire::codec::Bincode;
 use tellwire::entity::Collection;
+use tellwire::group::Published;
 use tellwire::node::Context;
-use tokio::sync::{Mutex, watch};
+use tellwire::{BoxError, Node};
+use tokio::sync::Mutex;
 
-use self::release::{Account, Settle};
+use self::release::Account;
+use self::settle::Settle;
 
 const KIND: &str = "account";
 const GROUP: &str = "changes";
@@ -33,6 +37,8 @@ const SHARDS: u16 = 16;
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Deposit {
     amount: u64,
+    /// The key of the task's limit.
+    tenant: String,
     /// How long the turn takes, which sets the capacity of the account.
     work: Duration,
     /// The task waits until the script has opened this gate on its host. Gate 0 is always open.
@@ -78,7 +84,7 @@ enum Event {
     GaveUp { error: String },
 }
 
-/// The message that the new release publishes for each row.
+/// The message that is published for each row.
 #[derive(Serialize, Deserialize)]
 struct Change {
     key: String,
@@ -89,10 +95,6 @@ struct Change {
 /// The changes that this node has received and not yet reported. `None` is a gap.
 #[derive(Default)]
 struct Feed(Mutex<Vec<Option<Change>>>);
-
-/// The highest gate that is open on this host.
-#[derive(Default)]
-struct Gate(watch::Sender<u8>);
 
 tellwire::remote_messages! {
     table LEDGER, codec = Bincode;
@@ -129,18 +131,19 @@ impl Account {
         self.settled += settled.amount;
         self.append(Entry::new(settled.amount, event), cx)
     }
+
+    fn append(&mut self, entry: Entry, cx: &mut Context) -> Result<(), BoxError> {
+        cx.rows(ENTRIES).put(self.length, &entry)?;
+        let key = cx.entity().ok_or("an account must be an entity")?.key.to_string();
+        cx.publish(GROUP, &Change { key, position: self.length, entry })?;
+        self.count_row();
+        Ok(())
+    }
 }
 
 impl Entry {
     fn new(amount: u64, event: Event) -> Self {
         Self { amount, host: release::NAME.to_owned(), event }
-    }
-}
-
-impl Gate {
-    async fn pass(&self, gate: u8) -> Result<(), BoxError> {
-        self.0.subscribe().wait_for(|open| *open >= gate).await?;
-        Ok(())
     }
 }
 
@@ -162,3 +165,18 @@ impl fmt::Display for Declined {
 }
 
 impl Error for Declined {}
+
+/// Subscribes, and fills the node's feed until the node stops.
+async fn follow_changes(node: &Node) -> Result<(), Box<dyn Error>> {
+    let feed = node.service(|_| Feed::default());
+    let mut subscription = node.group(GROUP).subscribe::<Change>().await?;
+    tokio::spawn(async move {
+        while let Some(published) = subscription.next().await {
+            match published {
+                Published::Message(change) => feed.push(Some(change)).await,
+                _gap => feed.push(None).await,
+            }
+        }
+    });
+    Ok(())
+}

@@ -1,18 +1,14 @@
-//! The old release of the ledger: hand-written messages, and plain tasks.
+//! The old release of the ledger, which dispatches its messages by hand.
 
 use std::error::Error;
-use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use tellwire::codec::Bincode;
-use tellwire::entity::{Entities, PersistentEntity, Task};
+use tellwire::entity::{Entities, PersistentEntity};
 use tellwire::node::Context;
-use tellwire::{BoxError, Node, NodeBuilder};
+use tellwire::{BoxError, Node};
 
-use super::{
-    Change, Declined, Deposit, ENTRIES, Entry, Feed, GROUP, Gate, KIND, Receipt, SHARDS, Settled,
-    Settlement,
-};
+use super::{Declined, Deposit, ENTRIES, KIND, Receipt, SHARDS, Settled};
 
 pub(super) const NAME: &str = "old";
 
@@ -22,8 +18,6 @@ pub(super) struct Account {
     pub(super) deposited: u64,
     pub(super) settled: u64,
 }
-
-pub(super) struct Settle(Arc<Gate>);
 
 struct Handler;
 
@@ -39,35 +33,14 @@ tellwire::remote_messages! {
     "mixed.v1.Command" => Command,
 }
 
-pub(super) fn configure_host(builder: NodeBuilder) -> NodeBuilder {
-    builder
-}
-
 pub(super) fn host_accounts(node: &Node) -> Result<Entities, Box<dyn Error>> {
     let accounts = node.entities_of(|_| Handler).accept::<Deposit>().accept::<Settled>().editable();
     Ok(accounts.shards(SHARDS).persist_in(&node.store()?).collection(ENTRIES).readable().start()?)
 }
 
-pub(super) fn host_tasks(node: &Node) -> Result<Entities, Box<dyn Error>> {
-    let tasks = node.tasks_of(Settle(node.service(|_| Gate::default())));
-    Ok(tasks.shards(SHARDS).persist_in(&node.store()?).start()?)
-}
-
-/// This release cannot subscribe, but an actor that has joined the group gets the changes as tells.
-pub(super) async fn follow_changes(node: &Node) -> Result<(), Box<dyn Error>> {
-    let record = async |feed: &mut Arc<Feed>, change: Change, _: &mut Context| {
-        feed.push(Some(change)).await;
-    };
-    let actor = node.spawn_with("/user/feed", node.service(|_| Feed::default()), record)?;
-    node.group(GROUP).join(actor.path())?;
-    Ok(())
-}
-
 impl Account {
-    pub(super) fn append(&mut self, entry: Entry, cx: &mut Context) -> Result<(), BoxError> {
-        cx.rows(ENTRIES).put(self.length, &entry)?;
+    pub(super) fn count_row(&mut self) {
         self.length += 1;
-        Ok(())
     }
 }
 
@@ -96,23 +69,6 @@ impl PersistentEntity for Handler {
 
     fn refusal(error: BoxError) -> Result<Self::Reply, BoxError> {
         error.downcast().map(|declined| Err(*declined))
-    }
-}
-
-impl Task for Settle {
-    const KIND: &'static str = "settle";
-    type Input = Deposit;
-    type Output = Settlement;
-    type Error = BoxError;
-
-    async fn run(
-        &self,
-        deposit: Deposit,
-        _: u128,
-        _: &mut Context,
-    ) -> Result<Settlement, BoxError> {
-        self.0.pass(deposit.gate).await?;
-        Ok(Settlement { amount: deposit.amount, worker: NAME.to_owned() })
     }
 }
 
