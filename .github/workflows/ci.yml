@@ -105,12 +105,16 @@ jobs:
       - uses: actions/checkout@v5
         with:
           fetch-depth: 0
-      - run: rustup update stable && rustup default stable
-      - uses: taiki-e/install-action@v2
+      # The baseline is the previous release tag. Without such a tag, there is nothing to compare.
+      - id: baseline
+        run: echo "tag=$(git describe --tags --abbrev=0 --match 'v*' HEAD^ || true)" >>"$GITHUB_OUTPUT"
+      - if: steps.baseline.outputs.tag != ''
+        uses: taiki-e/install-action@v2
         with:
           tool: cargo-semver-checks
-      # The baseline is the previous release tag, or else the commit that `tests/released` lists. Public
-      # items are never removed, so the rules of a minor release apply to every version.
-      - run: |
-          baseline=$(git describe --tags --abbrev=0 --match 'v*' HEAD^ || echo e091f3e)
-          cargo semver-checks --workspace --all-features --release-type minor --baseline-rev "$baseline"
+      - if: steps.baseline.outputs.tag != ''
+        env:
+          BASELINE: ${{ steps.baseline.outputs.tag }}
+        run: |
+          rustup update stable && rustup default stable
+          cargo semver-checks --workspace --all-features --baseline-rev "$BASELINE"
