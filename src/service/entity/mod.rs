@@ -66,9 +66,6 @@ use self::runtime::stored::schedules::ScheduleList;
 use self::runtime::{MovedTimers, QueuedTell};
 pub use self::storage::limit::Limit;
 pub use self::storage::request::GaveUp;
-#[doc(hidden)]
-#[expect(deprecated, reason = "released programs use this path")]
-pub use crate::node::Entity;
 pub use crate::node::EntityId;
 use crate::node::Peers;
 pub use crate::node::actor::staged::StoredMessage;
@@ -90,7 +87,7 @@ pub(super) const SERVICE: ServicePlan = ServicePlan {
 };
 
 /// The service through which hosts compare their access to the store. The service also lists the
-/// manifest that tells peers that this node accepts queued tells in a shard transfer.
+/// manifest that nodes of the previous release look for before they transfer queued tells.
 pub(super) const STORE_CHECKS: ServicePlan = ServicePlan {
     path: Some(ids::STORE_CHECK_PATH),
     codecs: codecs![StoreCheck, QueuedTell],
@@ -106,8 +103,8 @@ pub(super) const REPORT_PAGES: ServicePlan = ServicePlan {
     start: paging::start,
 };
 
-/// The service that receives hints about stored messages. It also lists the manifest that tells
-/// peers that this node accepts timers in a shard transfer.
+/// The service that receives hints about stored messages. It also lists the manifest that nodes of
+/// the previous release look for before they transfer timers.
 pub(super) const DUE_HINTS: ServicePlan = ServicePlan {
     path: Some(hints::PATH),
     codecs: codecs![hints::Due, MovedTimers],
@@ -139,11 +136,10 @@ pub(super) const IDEMPOTENT_ASKS: ServicePlan = ServicePlan {
     start: |_, _| None,
 };
 
-/// The service that receives hints about cancelled tasks. It also lists the manifest that tells
-/// peers that this node supports the limits of tasks.
+/// The service that receives hints about cancelled tasks.
 pub(super) const CANCELLATION_HINTS: ServicePlan = ServicePlan {
     path: Some(hints::CANCELLED_PATH),
-    codecs: codecs![hints::TaskCancelled, storage::limit::Quota],
+    codecs: codecs![hints::TaskCancelled],
     allowed_senders: Peers::Members,
     start: hints::start_cancellations,
 };

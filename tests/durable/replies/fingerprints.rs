@@ -87,9 +87,9 @@ async fn typed_and_encoded_calls_share_their_fingerprints() {
     assert_eq!(ask(7).await, Err(FingerprintMismatch));
 }
 
-/// An earlier release passes the stored format to the caller, with the word that it does not know.
+/// A later release may add words to the stored format of a reply.
 #[tokio::test]
-async fn stored_fingerprint_does_not_disturb_an_earlier_release() {
+async fn unknown_word_in_a_stored_reply_is_ignored() {
     let Some(backend) = Backend::database() else { return };
     let bank = Bank::single(Site::Real(backend), Options::default()).await;
     assert_eq!(add(&bank.node(), "id", 5).await, Ok(5));
@@ -122,7 +122,7 @@ async fn golden_file_keeps_a_fingerprint_and_a_clock_step() {
         sleep(90 * SECOND).await;
         node.shutdown(WAIT).await;
         drop(node);
-        assert_eq!(format_version(&fresh).await, 4);
+        assert_eq!(format_version(&fresh).await, 6);
         let bytes = fs::read(path(&fresh)).unwrap();
         fs::write(GOLDEN_FILE, lz4_flex::compress_prepend_size(&bytes)).unwrap();
     }

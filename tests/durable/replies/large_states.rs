@@ -118,7 +118,6 @@ async fn state_near_the_limit_is_either_sent_or_omitted() {
     assert!(omitted.is_sorted() && !omitted[0] && omitted[99]);
 }
 
-/// An earlier release decodes these bytes as a state of an unknown type.
 #[tokio::test(start_paused = true)]
 async fn stand_in_wire_format_is_stable() {
     let library = Library::start().await;

@@ -116,7 +116,13 @@ async fn cancellation_does_not_hide_that_a_kind_has_no_host() {
 }
 
 #[tokio::test]
-async fn tasks_that_an_earlier_release_has_rewritten_keep_their_limit_and_can_be_cancelled() {
+async fn tasks_stored_as_requests_keep_their_limit_and_can_be_cancelled() {
+    check_stored_tasks("tellwire.v1.Request").await;
+    check_stored_tasks("tellwire.v1.Request @actual=bincode:tellwire.v1.Task").await;
+}
+
+/// Runs, cancels and erases limited tasks whose rows have another stored form.
+async fn check_stored_tasks(manifest: &str) {
     let Some(database) = Backend::database() else { return };
     let front = single_node().await;
     let senders = front.entities_of(|_| Sender).shards(16);
@@ -124,9 +130,11 @@ async fn tasks_that_an_earlier_release_has_rewritten_keep_their_limit_and_can_be
     let command = Command::Start(10, Job::new(Step::Hang));
     front.entity_of::<Sender>("a").ask(&command, WAIT).await.unwrap();
     front.shutdown(WAIT).await;
-    // A file store of e091f3e drops the attributes that it does not know from each row it updates.
-    database
-        .sql("UPDATE tellwire.pending SET format = regexp_replace(format, ' @actual=[^ ]*', '')");
+    let rewrite = format!(
+        "UPDATE tellwire.pending SET format = replace(format, 'tellwire.v1.Task', '{manifest}') \
+         RETURNING format"
+    );
+    assert!(database.sql(&rewrite).unwrap().contains(manifest));
 
     let site = Site::new(single_node().await, &database.open().await, 256);
     site.until_running(1).await;

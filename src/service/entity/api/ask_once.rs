@@ -13,7 +13,7 @@ use crate::event::OneLine;
 use crate::node::clock::{deadline_after, now};
 use crate::node::core::Core;
 use crate::node::{AskError, Encoded};
-use crate::service::entity::error::{is_unsupported, may_have_run};
+use crate::service::entity::error::may_have_run;
 use crate::service::entity::pdu::{
     Answer, AskOnce, Fingerprint, FingerprintedAsk, IdempotentAsk, MAX_ID_BYTES, Payload,
     encodings, wire_names,
@@ -33,8 +33,8 @@ pub enum AskOnceError {
     /// No attempt of this call has reached the handler.
     #[error("the message was not handled: {0}")]
     NotHandled(RouteAskError),
-    /// The kind has no store, or a node on the route runs an earlier release. Nothing has run.
-    #[error("`ask_once` requires a kind with `persist_in`, on hosts whose release supports it")]
+    /// The kind has no store. Nothing has run.
+    #[error("`ask_once` requires a kind with `persist_in`")]
     Unsupported,
     /// The ID is empty or longer than 255 bytes. Nothing was sent.
     #[error("invalid idempotency ID; expected 1 to {MAX_ID_BYTES} bytes")]
@@ -99,8 +99,7 @@ impl EntityRef {
     /// # Errors
     ///
     /// Returns [`AskOnceError::FingerprintMismatch`] if the ID has a stored reply with another
-    /// fingerprint, and [`AskOnceError::Unsupported`] if the owner or a client's gateway runs a
-    /// release without fingerprints. Otherwise returns the same errors as `ask_once`.
+    /// fingerprint. Otherwise returns the same errors as `ask_once`.
     pub async fn ask_once_with_fingerprint<M: RemoteMessage, R: RemoteMessage>(
         &self,
         id: &str,
@@ -177,7 +176,7 @@ impl EntityRef {
                 }
                 Err(error) if may_have_run(&error) => unanswered = Some(error),
                 // This includes the attempt after the deadline, which sends nothing.
-                Err(error) => break not_handled(error),
+                Err(error) => break AskOnceError::NotHandled(error),
             }
             sleep_until(deadline.min(now() + backoff.next_delay()).into()).await;
         };
@@ -233,8 +232,8 @@ fn wrap<M: RemoteMessage, R: RemoteMessage>(
     id: &str,
     message: &M,
 ) -> Result<AskOnce, AskOnceError> {
-    let mut forms =
-        forms_of(message).map_err(|error| not_handled(AskError::Tell(error.into()).into()))?;
+    let mut forms = forms_of(message)
+        .map_err(|error| AskOnceError::NotHandled(AskError::Tell(error.into()).into()))?;
     let share = core.settings.inbound.max_message / forms.len().max(1);
     for form in &mut forms {
         form.fit_format(share);
@@ -263,8 +262,4 @@ fn forms_of<M: RemoteMessage>(message: &M) -> Result<Vec<Payload>, CodecError> {
         }
     }
     Ok(forms)
-}
-
-fn not_handled(error: RouteAskError) -> AskOnceError {
-    if is_unsupported(&error) { AskOnceError::Unsupported } else { AskOnceError::NotHandled(error) }
 }

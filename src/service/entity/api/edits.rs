@@ -329,7 +329,6 @@ impl Editor {
 fn edit_error(error: ReadError) -> EditError {
     match error {
         ReadError::NotReadable => EditError::NotEditable,
-        ReadError::Unsupported => EditError::Unsupported,
         ReadError::Route(error) => EditError::Route(error),
         error => EditError::Failed(error.to_string()),
     }

@@ -6,11 +6,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sha2::{Digest, Sha256};
 
-use crate::diagnostic::Code;
 use crate::node::Context;
 use crate::node::core::Core;
-use crate::service::entity::error::report;
-use crate::service::entity::host::hints::host_without_limits;
 use crate::service::entity::storage::limit::{Limit, is_shared_key};
 use crate::service::entity::storage::persistence::token_of;
 use crate::service::entity::storage::request::TASK;
@@ -33,8 +30,6 @@ pub struct TaskIds {
     core: Arc<Core>,
     /// The token of the stored message that is being handled.
     cause: Option<u128>,
-    /// The kind of the entity that starts the tasks.
-    sender_kind: Option<Arc<str>>,
 }
 
 debug_by!(TaskIds, |ids| cause: ids.cause);
@@ -43,11 +38,7 @@ impl Context {
     /// Returns the source of IDs for the tasks of this turn.
     #[must_use]
     pub fn task_ids(&self) -> TaskIds {
-        TaskIds {
-            core: Arc::clone(self.core()),
-            cause: self.stored().map(|cause| cause.token),
-            sender_kind: self.entity().map(|sender| Arc::clone(&sender.kind)),
-        }
+        TaskIds { core: Arc::clone(self.core()), cause: self.stored().map(|cause| cause.token) }
     }
 }
 
@@ -73,23 +64,9 @@ impl TaskIds {
     }
 
     /// Like [`nth`](Self::nth), for [`Context::start_limited_task_encoded`].
-    ///
-    /// While a host of the task's or the sender's kind runs a release without limits, the ID is
-    /// that of an unlimited task, and the node reports `entity.limit_ignored`.
     #[must_use]
     pub fn nth_limited(&self, kind: &str, started: u64, limit: &Limit) -> TaskId {
-        let task = self.nth(kind, started);
-        // Such a host of the task would cancel all tasks of a shared key at once, and such a host
-        // of the sender would misread the ID.
-        let mut kinds = [kind].into_iter().chain(self.sender_kind.as_deref());
-        if let Some(host) = kinds.find_map(|kind| host_without_limits(&self.core, kind)) {
-            let message = "tasks start without their limit until their hosts and the hosts of \
-                their senders are upgraded";
-            let detail = format!("{host} runs an earlier release");
-            report(&self.core, kind, Code::EntityLimitIgnored, message, detail);
-            return task;
-        }
-        TaskId { shared_key: Some(limit.shared_key.clone()), ..task }
+        TaskId { shared_key: Some(limit.shared_key.clone()), ..self.nth(kind, started) }
     }
 }
 

@@ -18,9 +18,7 @@ use crate::node::{Actor, Context, EffectError, Encoded, EntityId, Node, Received
 use crate::service::entity::error::report;
 use crate::service::entity::storage::attempt::Retry;
 use crate::service::entity::storage::limit::Limit;
-use crate::service::entity::storage::request::{
-    CANCEL, Cancellation, REQUEST, Request, TASK, traced,
-};
+use crate::service::entity::storage::request::{CANCEL, Cancellation, Request, TASK, traced};
 use crate::store::WriteOp;
 use crate::store::pending::{Attributes, PendingChange};
 use crate::time::unix_ms;
@@ -247,12 +245,9 @@ impl Context {
         request: Request,
         limit: Option<&Limit>,
     ) -> Result<(), EffectError> {
-        let quota = limit.filter(|_| task.shared_key.is_some()).map(|limit| limit.quota);
+        let quota = limit.map(|limit| limit.quota);
         let runner = self.resolve_entity(&task.kind, &task.key());
-        // If an earlier release erased the sender of a task, it would cancel all tasks of the key.
-        // It runs a request in the same way, but an erasure only removes the request's sender.
-        let fallback_format = task.shared_key.as_ref().map(|_| REQUEST.to_owned());
-        let attributes = Attributes { token: Some(task.token), fallback_format, ..traced() };
+        let attributes = Attributes { token: Some(task.token), ..traced() };
         self.post_internal(&runner, TASK, Request { quota, ..request }.encode(), attributes)
     }
 

@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::persistence::token_of;
-use crate::codec::{Bincode, RemoteMessage};
 use crate::wire::TEXT_LIMIT;
 
 /// A limit on the tasks of one kind that have the same key, such as a tenant. The limit holds
@@ -91,12 +90,6 @@ impl Quota {
         let burst = self.concurrency.map_or(per_second, NonZeroU32::get).min(starts.get());
         Some(Rate { interval, burst })
     }
-}
-
-/// Exactly the releases that support limits list this manifest.
-impl RemoteMessage for Quota {
-    const MANIFEST: &'static str = "tellwire.v1.TaskLimit";
-    type Codec = Bincode;
 }
 
 /// Returns whether the key of a task's row is shared by the tasks of a limit. Any other task has

@@ -104,25 +104,7 @@ impl Store {
 
     /// Like [`verify`](Self::verify), for a kind without Rust types.
     ///
-    /// `decode` receives the role, the wire name and the bytes of each value, and may block. It
-    /// returns `None` to leave a value [unchecked](TypeCount::unchecked).
-    pub fn verify_encoded(
-        &self,
-        kind: &str,
-        decode: impl Fn(StoredRole, &str, &[u8]) -> Option<Result<(), VerifyFault>>
-        + Send
-        + Sync
-        + 'static,
-    ) -> VerifyBuilder {
-        self.verify_with(kind, move |role, wire_name, bytes| match decode(role, wire_name, bytes) {
-            Some(Ok(())) => Verdict::Decoded,
-            Some(Err(fault)) => Verdict::Failed(fault, None),
-            None => Verdict::Unchecked,
-        })
-    }
-
-    /// Like [`verify_encoded`](Self::verify_encoded), but `check` can also supply the cause of a
-    /// failure and the index values of a state.
+    /// `check` receives the role, the wire name and the bytes of each value, and may block.
     pub fn verify_with(
         &self,
         kind: &str,
