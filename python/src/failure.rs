@@ -160,7 +160,7 @@ impl From<ReadError> for Failure {
             ReadError::Store(_) => ("ReadError", "store"),
             ReadError::Decode(_) | ReadError::RowIdType(_) => ("ReadError", "decode"),
             ReadError::UnknownCollection(_) => ("ReadError", "unknown_collection"),
-            _ => ("ReadError", "unsupported"),
+            _ => ("ReadError", ""),
         };
         Self::new(class, error).with_reason(reason)
     }
@@ -184,7 +184,7 @@ impl From<PublishError> for Failure {
             PublishError::Name { .. } => "invalid_name",
             PublishError::NotAllowed => "not_allowed",
             PublishError::Stopped => "stopped",
-            _ => "unsupported",
+            _ => "",
         };
         Self::new("PublishError", error).with_reason(reason)
     }
@@ -199,7 +199,7 @@ impl From<SubscribeError> for Failure {
             SubscribeError::NotAllowed => "not_allowed",
             SubscribeError::Unreached { .. } => "unreached",
             SubscribeError::Stopped => "stopped",
-            _ => "unsupported",
+            _ => "",
         };
         Self::new("SubscribeError", error).with_reason(reason)
     }

@@ -38,13 +38,7 @@ use crate::node::{Encoded, Node, Peers, RemoteRef, TellError};
 use crate::path::{ActorPath, IntoActorPath, PathError};
 use crate::service::routing::message::{Message, Untyped};
 pub use crate::service::routing::{RouteAskError, RouteError};
-#[doc(hidden)]
-pub use crate::service::routing::{RouteAskError as AskAnyError, RouteError as AnyError};
 use crate::service::state::{StateError, Write};
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `BroadcastError`")]
-pub type NotAllTold = BroadcastError;
 
 /// A handle to a named group of actors on any nodes of the cluster.
 ///

@@ -86,7 +86,7 @@ pub(super) struct View {
 /// The actors of a group on one node.
 #[derive(Debug)]
 pub(super) struct NodeMembers {
-    pub(super) members: Vec<Arc<GroupMember>>,
+    pub(super) count: usize,
     /// The reference through which the actors are reached together.
     pub(super) node: Option<RemoteRef>,
 }
@@ -224,17 +224,17 @@ impl View {
         Self { version, members, has_standby_nodes, ..Self::default() }
     }
 
-    /// Returns all actors of each node, with the cached result of `resolve` for the node.
+    /// Returns the number of actors on each node, with the cached result of `resolve` for the node.
     pub(super) fn by_node(
         &self,
         resolve: impl Fn(&Address) -> Option<RemoteRef>,
     ) -> &[NodeMembers] {
         self.nodes.get_or_init(|| {
-            let all = Vec::from_iter(self.members.iter().chain(&self.unavailable).cloned());
+            let all = Vec::from_iter(self.members.iter().chain(&self.unavailable));
             let nodes = all.chunk_by(|one, other| one.path.address() == other.path.address());
             let nodes = nodes.map(|members| {
                 let address = members.first().and_then(|member| member.path.address());
-                NodeMembers { members: members.to_vec(), node: address.and_then(&resolve) }
+                NodeMembers { count: members.len(), node: address.and_then(&resolve) }
             });
             nodes.collect()
         })

@@ -44,7 +44,7 @@ pub(super) struct Batch {
 /// Consecutive items with the same wire name.
 ///
 /// A run without items announces the [format](crate::format) of the following items, in place of
-/// its wire name. Earlier releases skip such a run.
+/// its wire name.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Run {
     pub(super) wire_name: String,

@@ -22,7 +22,7 @@ use crate::node::{RemoteRef, TellError};
 use crate::path::ActorPath;
 use crate::service::first_contact::FirstContact;
 use crate::service::group::Group;
-use crate::service::group::topic::{GroupMember, NodeMembers};
+use crate::service::group::topic::NodeMembers;
 
 /// The messages of a node with seeds that does not know its cluster's actors yet.
 #[derive(Default)]
@@ -76,7 +76,7 @@ impl EarlyCopies {
                 report(&group, &formats, 1, Reason::Unreachable, NO_CONTACT);
                 continue;
             }
-            send(&group, &formats, &item, &|actor| tell_any_form(&group, actor, &formats, &item));
+            send(&group, &formats, &item);
         }
     }
 
@@ -92,13 +92,8 @@ impl EarlyCopies {
     }
 }
 
-/// Sends an item to the actors of a group. `tell` sends the same message as an ordinary tell.
-pub(super) fn send(
-    group: &Group,
-    formats: &Formats,
-    item: &[u8],
-    tell: &dyn Fn(&RemoteRef) -> Result<(), TellError>,
-) {
+/// Sends an item to the actors of a group.
+pub(super) fn send(group: &Group, formats: &Formats, item: &[u8]) {
     let view = group.view();
     if view.members.is_empty() && view.unavailable.is_empty() {
         return;
@@ -109,24 +104,11 @@ pub(super) fn send(
         formats: formats.list().to_vec(),
         item: Bytes(item.to_vec()),
     };
-    let check = |count: usize, sent: Result<(), TellError>| {
-        if let Err(error) = sent {
-            report(group, formats, count, reason_for(&error), &error.to_string());
-        }
-    };
     let resolve = |address: &_| RemoteRef::to_service(&group.core, PUBLISHED_PATH, address);
-    for NodeMembers { members, node } in view.by_node(resolve) {
-        match node
-            .as_ref()
-            .filter(|node| node.peer().negotiation.lists::<ForActors>() == Some(true))
-        {
-            Some(node) => check(members.len(), node.tell(&copy)),
-            None => {
-                let tell_member = |member: &Arc<GroupMember>| group.actor(member).and_then(tell);
-                for sent in members.iter().map(tell_member) {
-                    check(1, sent);
-                }
-            }
+    for NodeMembers { count, node } in view.by_node(resolve) {
+        let sent = node.as_ref().map_or(Err(TellError::Stopped), |node| node.tell(&copy));
+        if let Err(error) = sent {
+            report(group, formats, *count, reason_for(&error), &error.to_string());
         }
     }
 }
@@ -145,25 +127,6 @@ pub(super) fn deliver(core: &Arc<Core>, copy: ForActors, from: &ActorPath) {
     let view = Group::named(core, &group).view();
     let copies = Copies { peer, sender: sender.map(Arc::new), forms: &Vec::from_iter(forms) };
     copies::deliver(core, &copies, view.local.iter().map(ActorPath::local));
-}
-
-/// Tells the first form of an item that the actor's node is not known to refuse.
-fn tell_any_form(
-    group: &Group,
-    actor: &RemoteRef,
-    formats: &Formats,
-    item: &[u8],
-) -> Result<(), TellError> {
-    let actor = group.sender.iter().cloned().fold(actor.clone(), RemoteRef::sent_by_local);
-    let mut told = Ok(());
-    for (index, format) in formats.list().iter().enumerate() {
-        let Some(payload) = form_of(item, index) else { continue };
-        told = actor.tell_in_format(format, payload);
-        if told.is_ok() {
-            break;
-        }
-    }
-    told
 }
 
 fn report(group: &Group, formats: &Formats, count: usize, reason: Reason, why: &str) {

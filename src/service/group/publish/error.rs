@@ -21,9 +21,6 @@ pub enum PublishError {
     /// This node is a client that the members do not allow to publish.
     #[error("{NOT_ALLOWED}")]
     NotAllowed,
-    /// This node is a client, and all members run an earlier release.
-    #[error("{UNSUPPORTED}")]
-    Unsupported,
     /// This node has stopped, or has left its cluster for good.
     #[error("this node has stopped, or has left its cluster")]
     Stopped,
@@ -51,9 +48,6 @@ pub enum SubscribeError {
     /// This node is a client that the members do not allow to subscribe.
     #[error("{NOT_ALLOWED}")]
     NotAllowed,
-    /// This node is a client, and all members run an earlier release.
-    #[error("{UNSUPPORTED}")]
-    Unsupported,
     /// This node is a client, and no member has answered within 10 s.
     #[error("no cluster member was reached: {why}")]
     Unreached {
@@ -71,18 +65,7 @@ impl SubscribeError {
     pub(super) fn unreached(why: impl ToString) -> Self {
         Self::Unreached { why: why.to_string() }
     }
-
-    /// Returns the error for a client's publishers, if the members refuse the client altogether.
-    pub(super) fn refusal(&self) -> Option<PublishError> {
-        match self {
-            Self::NotAllowed => Some(PublishError::NotAllowed),
-            Self::Unsupported => Some(PublishError::Unsupported),
-            _ => None,
-        }
-    }
 }
 
 const NOT_ALLOWED: &str = "the cluster does not allow this client to subscribe or publish; start \
                            the members with `allow_subscribers`";
-const UNSUPPORTED: &str =
-    "all cluster members run an earlier release, which has no subscriptions for clients";

@@ -203,10 +203,7 @@ impl Hub {
             };
             let Err(error) = session.await else { continue };
             tracing::debug!(member = %address, %error, "subscriptions at a member were interrupted");
-            // A member of an earlier release publishes nothing.
-            if error != SubscribeError::Unsupported {
-                outage.record(self, core, Some(address), &error);
-            }
+            outage.record(self, core, Some(address), &error);
             upstream.requests.lock().fail(error);
             self.progress.notify_all();
             sleep(backoff.next_jittered(&mut rng)).await;

@@ -41,9 +41,10 @@ impl Relay {
     }
 
     pub(super) fn publish(&self, core: &Core, messages: Messages<'_>) -> Result<(), PublishError> {
-        let refusal =
-            self.upstream.requests.lock().failure.as_ref().and_then(SubscribeError::refusal);
-        refusal.map_or_else(|| self.uplink.push(core, messages), Err)
+        if self.upstream.requests.lock().failure == Some(SubscribeError::NotAllowed) {
+            return Err(PublishError::NotAllowed);
+        }
+        self.uplink.push(core, messages)
     }
 
     /// Returns the members in a random order, which spreads the clients. Available members come
@@ -91,7 +92,7 @@ impl Hub {
                     relay.upstream.requests.lock().fail(error.clone());
                     self.progress.notify_all();
                     outage.record(self, core, None, &error);
-                    if error.refusal().is_some() {
+                    if error == SubscribeError::NotAllowed {
                         uplink.discard(core, Reason::NotAccepted, &error.to_string());
                     } else if now() - failing_since >= core.settings.association.give_up_after {
                         uplink.discard(core, Reason::Unreachable, &error.to_string());
@@ -154,16 +155,13 @@ impl Hub {
                 _ => return Ok(()),
             }
         }
-        let rank = |error: &SubscribeError| match error {
-            SubscribeError::Unsupported => 0,
-            SubscribeError::Unreached { .. } => 1,
-            _ => 2,
-        };
+        let is_refusal =
+            |error: &SubscribeError| !matches!(error, SubscribeError::Unreached { .. });
         let no_members = || {
             let why = FirstContact::missing(core);
             SubscribeError::unreached(why.as_deref().unwrap_or("no member is known"))
         };
-        Err(failures.into_iter().max_by_key(rank).unwrap_or_else(no_members))
+        Err(failures.into_iter().max_by_key(is_refusal).unwrap_or_else(no_members))
     }
 }
 

@@ -33,11 +33,6 @@ impl<'a> Rounds<'a> {
         if timeout(CONNECT_WAIT, member.peer().connect()).await != Ok(true) {
             return Err(SubscribeError::unreached(member.unreached_error()));
         }
-        match member.peer().negotiation.lists::<PublishPdu>() {
-            Some(true) => {}
-            Some(false) => return Err(SubscribeError::Unsupported),
-            None => return Err(SubscribeError::unreached("the member's types are not known yet")),
-        }
         let session = member.core().entropy.next_u64();
         {
             let mut inflow = upstream.inflow.lock();

@@ -9,9 +9,8 @@ use super::item::{self, Formats};
 use super::{actors, pdu};
 use crate::codec::RemoteMessage;
 use crate::node::peer::encode::with_scratch;
-use crate::node::{Context, RemoteRef, TellError};
+use crate::node::{Context, TellError};
 use crate::service::group::Group;
-use crate::service::routing::message::{Message, Untyped};
 
 impl Group {
     /// Sends a message to the [subscribers](Self::subscribe) of this group on all nodes, and to the
@@ -30,7 +29,7 @@ impl Group {
     pub fn publish<M: RemoteMessage>(&self, message: &M) -> Result<(), PublishError> {
         with_scratch(|item| {
             let formats = item::encode(message, item)?;
-            self.publish_item(formats, item, &|to| to.tell_as(self.sender.as_deref(), message))
+            self.publish_item(formats, item)
         })
     }
 
@@ -40,10 +39,9 @@ impl Group {
     ///
     /// Returns the errors of `publish`, also for an invalid wire name.
     pub fn publish_encoded(&self, wire_name: &str, payload: &[u8]) -> Result<(), PublishError> {
-        let message = Untyped { wire_name, payload };
         with_scratch(|item| {
             let formats = item::wrap(wire_name, payload, item)?;
-            self.publish_item(&formats, item, &|to| message.tell(to, self.sender.as_deref(), false))
+            self.publish_item(&formats, item)
         })
     }
 
@@ -51,16 +49,11 @@ impl Group {
         self.groups.as_ref().map(|groups| &groups.hub)
     }
 
-    fn publish_item(
-        &self,
-        formats: &Formats,
-        item: &[u8],
-        tell: &dyn Fn(&RemoteRef) -> Result<(), TellError>,
-    ) -> Result<(), PublishError> {
+    fn publish_item(&self, formats: &Formats, item: &[u8]) -> Result<(), PublishError> {
         let hub = self.check(item)?;
         hub.publish(&self.core, self.name(), formats, item)?;
         if !hub.early_copies.hold(self, formats, item) {
-            actors::send(self, formats, item, tell);
+            actors::send(self, formats, item);
         }
         Ok(())
     }
@@ -92,7 +85,7 @@ impl Context {
     ///
     /// Returns the errors of [`Group::publish`]. Nothing was sent.
     pub fn publish<M: RemoteMessage>(&self, group: &str, message: &M) -> Result<(), PublishError> {
-        self.publish_with(group, message, |item| item::encode(message, item).cloned())
+        self.publish_with(group, |item| item::encode(message, item).cloned())
     }
 
     /// Like [`publish`](Self::publish), but sends an already encoded message.
@@ -106,27 +99,23 @@ impl Context {
         wire_name: &str,
         payload: &[u8],
     ) -> Result<(), PublishError> {
-        let message = Untyped { wire_name, payload };
-        self.publish_with(group, &message, |item| item::wrap(wire_name, payload, item))
+        self.publish_with(group, |item| item::wrap(wire_name, payload, item))
     }
 
     fn publish_with(
         &self,
         group: &str,
-        message: &impl Message,
         encode: impl FnOnce(&mut Vec<u8>) -> Result<Formats, TellError>,
     ) -> Result<(), PublishError> {
         let mut group = self.group(group);
-        let sender = Some(self.path().local());
-        group.sender = sender.map(Arc::from);
+        group.sender = Some(self.path().local().into());
         let mut item = Vec::new();
         let formats = encode(&mut item)?;
         #[cfg(feature = "entities")]
         if let Some(turn) = self.turn_for_publishing() {
             let hub = Arc::clone(group.check(&item)?);
-            let tell = message.buffer(sender)?;
             turn.stage(move |outcome| {
-                let publish = || group.publish_item(&formats, &item, &|to| tell.send(to));
+                let publish = || group.publish_item(&formats, &item);
                 let is_lost =
                     outcome.map_or_else(|error| error.is_in_doubt(), |()| publish().is_err());
                 if is_lost {
@@ -135,6 +124,6 @@ impl Context {
             });
             return Ok(());
         }
-        group.publish_item(&formats, &item, &|to| message.tell(to, sender, false))
+        group.publish_item(&formats, &item)
     }
 }
