@@ -257,11 +257,6 @@ impl Association {
         }
     }
 
-    /// Calls [`handle_dial_error`](Self::handle_dial_error) with an unclassified error.
-    pub fn handle_dial_failed(&mut self, now: Instant, link: LinkId, message: String) {
-        self.handle_dial_error(now, link, LinkError::new(LinkErrorKind::Other, message));
-    }
-
     /// Handles the failure of a dial.
     pub fn handle_dial_error(&mut self, now: Instant, link: LinkId, error: LinkError) {
         if self.outgoing_mut(link).is_some() {
@@ -322,11 +317,6 @@ impl Association {
         if let State::Up(up) = &mut self.state {
             up.liveness.record_frame(at);
         }
-    }
-
-    /// Calls [`handle_link_error`](Self::handle_link_error) with an unclassified error.
-    pub fn handle_link_lost(&mut self, now: Instant, link: LinkId, message: String) {
-        self.handle_link_error(now, link, LinkError::new(LinkErrorKind::Other, message));
     }
 
     /// Handles the end of a link, whatever the cause.
@@ -542,11 +532,6 @@ impl Association {
             State::Draining(_) => AssociationState::Draining,
             State::Backoff { .. } => AssociationState::Backoff,
         }
-    }
-
-    /// Returns the message of the most recent failure of a dial or a link.
-    pub fn last_why(&self) -> &str {
-        self.last_error.message()
     }
 
     /// Returns the most recent failure of a dial or a link.

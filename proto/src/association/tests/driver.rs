@@ -9,6 +9,7 @@ use crate::address::{Uid, UniqueAddress};
 use crate::association::control::{ControlPdu, Hello, Identity, Limits};
 use crate::association::quarantine::FenceCause;
 use crate::association::{Action, Association, LinkId};
+use crate::link_error::{LinkError, LinkErrorKind};
 use crate::settings::AssociationSettings;
 
 /// A unit of data on a simulated link.
@@ -125,7 +126,7 @@ impl TestDriver {
 
     pub(super) fn dial_failed(&mut self, now: Instant, link: LinkId) -> Vec<Effect> {
         self.open.remove(&link);
-        self.machine.handle_dial_failed(now, link, "no route".to_owned());
+        self.machine.handle_dial_error(now, link, LinkError::new(LinkErrorKind::Other, "no route"));
         self.run_actions()
     }
 
@@ -160,7 +161,8 @@ impl TestDriver {
             Packet::Hello(_) => self.violations.push(format!("a second Hello on {link:?}")),
             Packet::End => {
                 self.open.remove(&link);
-                self.machine.handle_link_lost(now, link, "the link ended".to_owned());
+                let error = LinkError::new(LinkErrorKind::Other, "the link ended");
+                self.machine.handle_link_error(now, link, error);
             }
         }
         self.run_actions()

@@ -124,7 +124,7 @@ fn failed_incoming_links_neither_delay_dial_nor_hide_refusal() {
         pair.tell(ADA);
         pair.tell(BOB);
         pair.run_for(SECOND);
-        let error = pair.drivers[BOB].machine.last_why();
+        let error = pair.drivers[BOB].machine.last_error().message();
         assert!(error.contains("quarantined"), "{error}");
     }
     assert!(!pair.has_given_up(BOB, Reason::Unreachable));
