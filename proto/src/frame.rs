@@ -18,10 +18,10 @@
 //! | 11 PACKS | [`ClusterFrame::Packs`] | The link's writer |
 //! | 12 PACKED | [`ClusterFrame::Packed`] | The link, which dispatches the contained frames |
 //! | 13 BULK | [`ClusterFrame::Bulk`] | The link, which reads its second stream |
-//! | 14 ROSTER | [`roster_pdu`] | The failover protocol |
-//! | 15 CANCEL | [`cancelled_ask`] | The receiver's record of cancelled asks |
-//! | 16 DESCRIBE | [`Describe`] | The link's table of formats |
-//! | 17 SUCCESSION | [`encode_succession`] | The membership task |
+//! | 14 ROSTER | [`ClusterFrame::Roster`] | The failover protocol |
+//! | 15 CANCEL | [`ClusterFrame::Cancel`] | The receiver's record of cancelled asks |
+//! | 16 DESCRIBE | [`ClusterFrame::Describe`] | The link's table of formats |
+//! | 17 SUCCESSION | [`ClusterFrame::Succession`] | The membership task |
 //! | Other | [`ClusterFrame::Unknown`] | None; the frame is counted and skipped |
 
 use std::time::Duration;
@@ -37,8 +37,27 @@ use crate::wire::{
     ReplyHeader, TellHeader, TextId, is_tls_record,
 };
 
-/// A parsed frame. Payloads borrow from the link's buffer.
+/// A parsed frame: the unit of traffic on a link between two nodes.
+///
+/// All traffic between two nodes shares a link, and the variant determines which part of the
+/// receiving node gets a frame. A [`Tell`](Self::Tell) goes to the node's `RemoteMessageSink`, which
+/// by default delivers it to an actor, and [`Gossip`](Self::Gossip) goes to the cluster membership.
+///
+/// Nodes parse and dispatch frames themselves, so a program needs this type only to inspect
+/// traffic. Payloads are not decoded, and borrow from the buffer that holds the frame.
+///
+/// # Examples
+///
+/// ```
+/// # use tellwire_proto::{frame::ClusterFrame, wire};
+/// // The length, the frame kind `GOSSIP`, and the body.
+/// let bytes = [0, 0, 0, 3, 3, b'h', b'i'];
+/// let (raw, _rest) = wire::split_frame(&bytes).ok_or("incomplete frame")?;
+/// assert!(matches!(ClusterFrame::parse(raw)?, ClusterFrame::Gossip(b"hi")));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Debug)]
+#[non_exhaustive]
 pub enum ClusterFrame<'a> {
     /// The first frame on a link. The body is parsed only after the version has been found
     /// compatible.
@@ -47,9 +66,9 @@ pub enum ClusterFrame<'a> {
     Control(ControlPdu),
     /// An encoded membership message.
     Gossip(&'a [u8]),
-    /// A message to an actor.
+    /// A tell or an ask to an actor, with the encoded message.
     Tell(TellHeader<'a>, &'a [u8]),
-    /// The reply to an ask.
+    /// The reply to an ask, with the encoded value.
     Reply(ReplyHeader<'a>, &'a [u8]),
     /// A dictionary entry, which assigns an id to a text on this link.
     Define(Define<'a>),
@@ -70,12 +89,23 @@ pub enum ClusterFrame<'a> {
     /// The number of bytes from the link's second stream that take effect at this position. The
     /// value 0 announces that the peer reads the second stream.
     Bulk(u32),
-    /// A frame of a kind that this version does not know.
+    /// An encoded message of the failover protocol.
+    Roster(&'a [u8]),
+    /// Announces that the caller no longer waits for the ask with this correlation number.
+    Cancel(u64),
+    /// The format in which later messages of one type were written.
+    Describe(Describe<'a>),
+    /// An encoded message with which members agree on possible successors of their cluster.
+    Succession(&'a [u8]),
+    /// A frame of a kind that this version does not know. A node counts and skips such a frame.
     Unknown,
 }
 
 impl<'a> ClusterFrame<'a> {
-    /// Parses a frame. An error means that the peer has violated the protocol.
+    /// Parses a frame.
+    ///
+    /// # Errors
+    /// Returns a [`FrameFault`] if the body is invalid for the frame's kind.
     // Inlined so that the caller's `match` on the result merges with the `match` on the kind.
     #[inline(always)]
     pub fn parse(raw: RawFrame<'a>) -> Result<Self, FrameFault> {
@@ -111,30 +141,19 @@ impl<'a> ClusterFrame<'a> {
                 let (prefix, body) = HelloPrefix::parse(raw.body)?;
                 Self::Hello(prefix, body)
             }
+            FrameKind::ROSTER => Self::Roster(raw.body),
+            FrameKind::CANCEL => {
+                let truncated = FrameError::Truncated { what: "correlation number" };
+                Self::Cancel(u64::from_be_bytes(*raw.body.first_chunk().ok_or(truncated)?))
+            }
+            FrameKind::DESCRIBE => Self::Describe(Describe::parse(raw.body)?),
+            FrameKind::SUCCESSION => Self::Succession(raw.body),
             _ => Self::Unknown,
         })
     }
 }
 
-/// Returns the encoded message of a `ROSTER` frame, or `None` for other frames.
-///
-/// [`ClusterFrame`] reports this kind as unknown, because a new variant would break the programs
-/// that match on the enum.
-pub fn roster_pdu(raw: RawFrame<'_>) -> Option<&[u8]> {
-    (raw.kind == FrameKind::ROSTER).then_some(raw.body)
-}
-
-/// Returns the correlation number in a `CANCEL` frame, or `None` for other frames.
-///
-/// [`ClusterFrame`] reports this kind as unknown, for the same reason as [`roster_pdu`].
-pub fn cancelled_ask(raw: RawFrame<'_>) -> Option<u64> {
-    let correlation = raw.body.first_chunk().filter(|_| raw.kind == FrameKind::CANCEL)?;
-    Some(u64::from_be_bytes(*correlation))
-}
-
 /// The body of a `DESCRIBE` frame, which tells the receiver how later messages were written.
-///
-/// [`ClusterFrame`] reports this kind as unknown, for the same reason as [`roster_pdu`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Describe<'a> {
     /// The dictionary id of the messages' wire name, or `None` for the messages that spell it out.
@@ -192,6 +211,7 @@ pub fn may_overtake(raw: RawFrame<'_>) -> bool {
 
 /// A violation of the wire protocol by a peer. The node closes the link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum FrameFault {
     /// A malformed frame or message header.
     #[error(transparent)]
@@ -285,8 +305,8 @@ pub fn encode_proof(pdu: &ProofPdu, out: &mut Vec<u8>) -> Result<(), FrameFault>
     Ok(())
 }
 
-/// Appends a `FAILURE` frame with the actor's error text, followed by an `AskFailed` for nodes that
-/// skip `FAILURE` frames.
+/// Appends a `FAILURE` frame with the actor's error text, followed by the `AskFailed` that ends
+/// any ask without a reply.
 pub fn encode_failure(failure: Failure<'_>, out: &mut Vec<u8>) -> Result<(), FrameFault> {
     let mark = wire::begin(out, FrameKind::FAILURE);
     failure.encode(out);
@@ -335,8 +355,7 @@ pub fn encode_roster(pdu: &[u8], out: &mut Vec<u8>) -> Result<(), FrameFault> {
     Ok(())
 }
 
-/// Appends a `SUCCESSION` frame. [`ClusterFrame`] reports this kind as unknown, for the same reason
-/// as [`roster_pdu`].
+/// Appends a `SUCCESSION` frame.
 pub fn encode_succession(pdu: &[u8], out: &mut Vec<u8>) -> Result<(), FrameFault> {
     let mark = wire::begin(out, FrameKind::SUCCESSION);
     out.extend_from_slice(pdu);
@@ -441,10 +460,6 @@ pub fn append_reply_limit(bytes: u32, records: &mut Vec<u8>) -> Result<(), Frame
 /// The maximum length of the list of reply formats, in bytes.
 pub const MAX_REPLY_FORMATS_BYTES: usize = 128;
 
-#[doc(hidden)]
-#[deprecated(note = "renamed to `MAX_REPLY_FORMATS_BYTES`")]
-pub const LONGEST_REPLY_FORMATS: usize = MAX_REPLY_FORMATS_BYTES;
-
 /// Header extension of an ask: the remaining timeout in milliseconds, as a big-endian u32.
 const EXT_DEADLINE: u8 = 1;
 /// Header extension of a tell or ask: the W3C trace context.
@@ -480,6 +495,24 @@ mod tests {
         assert_eq!((key(extensions), deadline(extensions).is_some()), (Some("ada"), true));
         assert_eq!(key(Extensions::NONE), None);
         assert_eq!(key(Extensions::parse(b"\x04\x00\x01\xff").unwrap()), None);
+    }
+
+    #[test]
+    fn roster_description_and_succession_have_variants() {
+        let describe = Describe { id: TextId::new(1), format: "json:a.v1.B" };
+        let mut out = Vec::new();
+        encode_roster(b"vote", &mut out).unwrap();
+        describe.encode(&mut out).unwrap();
+        encode_succession(b"heir", &mut out).unwrap();
+        let mut rest = &out[..];
+        let mut next = || {
+            let (raw, remaining) = wire::split_frame(rest).unwrap();
+            rest = remaining;
+            ClusterFrame::parse(raw).unwrap()
+        };
+        assert!(matches!(next(), ClusterFrame::Roster(b"vote")));
+        assert!(matches!(next(), ClusterFrame::Describe(parsed) if parsed == describe));
+        assert!(matches!(next(), ClusterFrame::Succession(b"heir")));
     }
 
     #[test]

@@ -8,6 +8,7 @@ use tellwire::wire::{
     self, ChunkHeader, ChunkStart, DEFAULT_LIMIT, Define, Extensions, Failure, FrameDecoder,
     FrameError, FrameKind, HelloPrefix, RawFrame, ReplyHeader, TellHeader, TextId, TextRef,
 };
+use tellwire_proto::frame::ClusterFrame;
 
 /// Returns the bytes of a single frame, whose body is appended by `encode`.
 fn encode_frame(kind: FrameKind, encode: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
@@ -204,10 +205,9 @@ fn cancel_has_its_golden_bytes() {
     let mut bytes = Vec::new();
     tellwire_proto::frame::encode_cancel(0x0102, &mut bytes).unwrap();
     assert_eq!(bytes, [0, 0, 0, 9, 15, 0, 0, 0, 0, 0, 0, 1, 2]);
-    let parse =
-        |body| tellwire_proto::frame::cancelled_ask(RawFrame { kind: FrameKind::CANCEL, body });
-    assert_eq!(parse(&bytes[5..]), Some(0x0102));
-    assert_eq!(parse(&bytes[5..12]), None);
+    let parse = |body| ClusterFrame::parse(RawFrame { kind: FrameKind::CANCEL, body });
+    assert!(matches!(parse(&bytes[5..]), Ok(ClusterFrame::Cancel(0x0102))));
+    assert!(parse(&bytes[5..12]).is_err());
 }
 
 #[test]

@@ -34,7 +34,7 @@ use crate::association::control::{ControlPdu, Rest};
 use crate::association::handshake::PROOF_NONCE;
 use crate::codec::is_outdated_list;
 use crate::event::{Reason, RegistryDifference};
-use crate::frame::{ClusterFrame, Describe, FrameFault, cancelled_ask, roster_pdu};
+use crate::frame::{ClusterFrame, FrameFault};
 use crate::membership::pdu::says_no_member;
 use crate::node::ask::{Answer, EncodedReply};
 use crate::node::clock::now;
@@ -236,21 +236,18 @@ impl Dispatcher {
     #[inline(never)]
     fn dispatch_frame_slow(&mut self, raw: RawFrame<'_>) -> Result<Option<Pause>, FrameFault> {
         match ClusterFrame::parse(raw)? {
-            ClusterFrame::Unknown if roster_pdu(raw).is_some() => self.handle_roster(raw.body),
-            ClusterFrame::Unknown if raw.kind == FrameKind::SUCCESSION => {
+            ClusterFrame::Roster(pdu) => self.handle_roster(pdu),
+            ClusterFrame::Succession(pdu) => {
                 if let Some(from) = self.possible_member() {
-                    self.core.gossip.receive_succession(from, raw.body);
+                    self.core.gossip.receive_succession(from, pdu);
                 }
             }
-            ClusterFrame::Unknown if cancelled_ask(raw).is_some() => {
-                let cancelled = cancelled_ask(raw).filter(|_| self.is_active);
-                if let Some(ask) = cancelled {
+            ClusterFrame::Cancel(ask) => {
+                if self.is_active {
                     self.from.peer.handle_cancel(ask);
                 }
             }
-            ClusterFrame::Unknown if raw.kind == FrameKind::DESCRIBE => {
-                self.from.descriptions.add(Describe::parse(raw.body)?)?;
-            }
+            ClusterFrame::Describe(describe) => self.from.descriptions.add(describe)?,
             ClusterFrame::Control(pdu) => return self.handle_control(pdu),
             ClusterFrame::Proof(pdu) => return Ok(Some(Pause::Proof(pdu))),
             ClusterFrame::Hello(..) => return Err(FrameFault::OutOfTurn),
@@ -263,7 +260,7 @@ impl Dispatcher {
                 return Ok(Some(Pause::Decompressed(crate::pack::unpack(body)?)));
             }
             ClusterFrame::Unknown | ClusterFrame::Packs | ClusterFrame::Packed(_) => {
-                Counters::add(&self.core.observers.counters.unknown_frames, 1);
+                self.skip_frame();
             }
             // All remaining frame kinds require the link to be active.
             _ if !self.is_active => {
@@ -286,8 +283,13 @@ impl Dispatcher {
                 self.from.peer.outbox.acknowledge(received);
                 self.from.peer.view().link.has_final_count = true;
             }
+            _ => self.skip_frame(),
         }
         Ok(None)
+    }
+
+    fn skip_frame(&self) {
+        Counters::add(&self.core.observers.counters.unknown_frames, 1);
     }
 
     #[cfg(feature = "lz4")]
@@ -360,7 +362,6 @@ impl Dispatcher {
         }
         let LinkPeer { peer, node, .. } = &self.from;
         let learned = peer.negotiation.set_list(&self.core.registry, listed, accepts_unlisted);
-        self.core.peers.note_release(peer);
         peer.decide_forms();
         let learned = learned.filter(|difference| *difference != RegistryDifference::default());
         if let (Some(difference), Some(peer)) = (learned, node.clone()) {
