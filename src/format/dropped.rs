@@ -44,6 +44,6 @@ fn remove_ignored(
 /// Returns the fields that the type drops from its own encoding, such as computed fields.
 fn written_but_not_read<M: RemoteMessage>(value: &M) -> BTreeSet<String> {
     let mut bytes = Vec::new();
-    let Ok(codec) = encode_stored(value, &mut bytes, || true) else { return BTreeSet::new() };
+    let Ok(codec) = encode_stored(value, &mut bytes) else { return BTreeSet::new() };
     watch_ignored(|| decode_stored::<M>(codec, &bytes)).1
 }

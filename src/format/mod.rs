@@ -2,7 +2,7 @@
 //!
 //! Every value that another build may have written is decoded through this module. Outside a store,
 //! a format contains the texts of its layouts, and therefore means the same on every node. Stores
-//! keep everything but the wire name where earlier releases do not read it.
+//! keep the wire name apart from the rest of the format.
 
 mod description;
 #[cfg(any(feature = "entities", feature = "store"))]
@@ -40,7 +40,8 @@ pub(crate) fn of<M: RemoteMessage>() -> &'static str {
     spellings::<M>()[0]
 }
 
-/// Returns this build's format of an `M`, and the same format as earlier releases write it.
+/// Returns this build's format of an `M`, and the same format without the word `!exact`, which
+/// some stored values lack.
 fn spellings<M: RemoteMessage>() -> [&'static str; 2] {
     // The leak is bounded: there is a single entry for each type that the program stores.
     static CACHE: RwLock<BTreeMap<TypeId, [&'static str; 2]>> = RwLock::new(BTreeMap::new());
@@ -62,7 +63,7 @@ pub(crate) fn without_codec<M: RemoteMessage>() -> &'static str {
     of::<M>().split_once(':').unwrap_or_default().1
 }
 
-/// Returns whether `format` is what this build, or an earlier release, writes for an `M`.
+/// Returns whether `format` is this build's format of an `M`, in either of its spellings.
 pub(crate) fn is_own<M: RemoteMessage>(format: &str) -> bool {
     let Some((_, rest)) = format.split_once(':') else { return false };
     spellings::<M>().iter().any(|own| own.split_once(':').is_some_and(|(_, own)| own == rest))

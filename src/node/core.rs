@@ -181,20 +181,13 @@ impl Core {
         self.local()
     }
 
-    /// Returns whether a cluster member runs an earlier release. Such a member may have to read
-    /// what this node stores.
-    pub(crate) fn has_earlier_members(&self) -> bool {
-        self.peers.has_earlier_release(|address| self.gossip.has_member_at(address))
-    }
-
-    /// Encodes a value for a store or a timer, in a format that all members can read. Returns the
-    /// name of the codec and the bytes.
+    /// Encodes a value for a store or a timer. Returns the name of the codec and the bytes.
     pub(crate) fn encode_stored<M: RemoteMessage>(
         &self,
         value: &M,
     ) -> Result<(&'static str, Vec<u8>), CodecError> {
         let mut bytes = Vec::new();
-        let codec = codec::encode_stored(value, &mut bytes, || !self.has_earlier_members())?;
+        let codec = codec::encode_stored(value, &mut bytes)?;
         Ok((codec, bytes))
     }
 

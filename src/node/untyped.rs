@@ -174,17 +174,14 @@ impl RemoteRef {
     }
 
     /// Encodes a value in a version and format that the peer accepts, so that a service can embed
-    /// the value in its own message. The wire name is a whole format if the peer can use one.
+    /// the value in its own message. The wire name is a whole format.
     #[cfg(feature = "entities")]
     pub(crate) fn encode_value<M: RemoteMessage>(&self, value: &M) -> Result<Encoded, TellError> {
         let chosen = self.peer().negotiation.choose::<M>()?;
         let descriptor = chosen.encoding.descriptor();
         let mut payload = Vec::new();
         encode_within(value, &chosen, self.peer().max_message() / 2, &mut payload)?;
-        let wire_name = match self.peer().negotiation.supports_layouts() {
-            Some(true) => format::fit(&descriptor.format(), self.peer().max_message()).into_owned(),
-            Some(false) | None => format!("{}:{}", descriptor.codec, descriptor.manifest),
-        };
+        let wire_name = format::fit(&descriptor.format(), self.peer().max_message()).into_owned();
         Ok(Encoded { wire_name, payload })
     }
 

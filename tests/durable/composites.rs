@@ -80,7 +80,7 @@ fn part_keeps_its_codec_beside_a_part_with_another_codec() {
     type Sent = Vec<Result<Account, Positional>>;
     let sent: Sent = vec![Ok(ADA), Ok(ADA), Err(Positional(1, 2))];
     let mut bytes = Vec::new();
-    let name = codec::encode_stored(&sent, &mut bytes, || true).unwrap();
+    let name = codec::encode_stored(&sent, &mut bytes).unwrap();
     let later: Vec<Result<Swapped, Positional>> = codec::decode_stored(name, &bytes).unwrap();
     assert_eq!(later[1].as_ref().unwrap().balance, 12);
     assert_eq!(later[2], Err(Positional(1, 2)));

@@ -1,10 +1,14 @@
 //! Peers that are older than the oldest supported release. The node refuses them whichever side
 //! dials, and announces everything that a node of that release looks for.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tellwire::diagnostic::Code;
 use tellwire::event::{NodeEvent, Reason};
+use tellwire::membership::ClusterSettings;
+use tellwire::membership::downing::KeepMajority;
+use tellwire::membership::profile::Label;
 use tellwire::node::{Directory, NodeBuilder};
 use tellwire::transport::Listener;
 
@@ -124,6 +128,15 @@ async fn every_kind_of_node_announces_all_markers() {
             assert!(listed.lines().any(|line| line == marker), "{marker} is not in {listed}");
         }
     }
+
+    let node = raw::builder().start().await.expect("a node on loopback");
+    node.cluster().join([node.address()]).await.expect("a cluster of one");
+    node.cluster().when_up().await.expect("a cluster of one");
+    let state = node.cluster().state();
+    let profile = state.self_member().expect("a member").profile();
+    assert!(profile.has_role("tellwire.2") && profile.has_role("tellwire.3"));
+    let shared = ClusterSettings::default().shared(&KeepMajority::default());
+    assert!(BTreeMap::<Label, Label>::from(shared).contains_key("version"));
 }
 
 /// Dials the node, and sends a `Hello` with the given fingerprint.

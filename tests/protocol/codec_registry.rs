@@ -488,7 +488,7 @@ fn composite_keeps_versions_of_its_part_regardless_of_codec() {
         (encoding.codec(), bytes)
     };
     let framed = b"\x01\0\0\0\x12json:shop.v1.Label\x05\0\0\0\"tea\"";
-    // Peers of earlier releases decode only the second format.
+    // The second format is the fallback for a peer whose registry is unknown.
     let expected = [("parts", framed.to_vec()), ("bincode", b"\x01\x03tea".to_vec())];
     assert_eq!(Vec::from_iter(old.iter().map(encode)), expected);
 }

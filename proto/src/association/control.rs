@@ -129,8 +129,7 @@ pub enum ControlPdu {
         reason: Reason,
         /// The number of refused tells.
         count: u64,
-        /// The local path of the target. Empty if the summary covers several targets; older
-        /// releases send the first target instead.
+        /// The local path of the target. Empty if the summary covers several targets.
         target: String,
         /// The wire name (`codec:manifest`) of the tells. Empty in the same case as `target`.
         manifest: String,
@@ -274,9 +273,6 @@ pub enum Refusal {
     #[error("a live node at another address has the same UID")]
     UidTaken,
     /// A node claims an address that its certificate does not cover.
-    ///
-    /// This variant is sent only on links with certificates, which the first release did not
-    /// support.
     #[error("a node claims the address {claimed}, but its certificate names {names}")]
     Certificate {
         /// The address that the node claims.

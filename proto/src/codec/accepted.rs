@@ -14,7 +14,6 @@ use thiserror::Error;
 
 use super::format::Descriptor;
 use super::grammar::{is_codec_name, is_manifest};
-use super::markers::LAYOUTS;
 
 /// The wire names and schema hashes that a peer's registry accepts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -69,16 +68,11 @@ impl Accepted {
         self.line_at(*start).map(|line| line.schema)
     }
 
-    /// Returns whether the peer reads values through their layouts.
-    pub fn supports_layouts(&self) -> bool {
-        self.find(LAYOUTS.0, LAYOUTS.1).is_some()
-    }
-
     /// Returns whether this node and the peer match the fields of a type by name, even if their
     /// schema hashes differ.
     pub fn may_evolve(&self, local: &Descriptor) -> bool {
         let is_marked = local.evolution.is_marked || self.find(EVOLVE, local.manifest).is_some();
-        is_marked && self.supports_layouts() && local.marked_if(true).can_evolve()
+        is_marked && local.marked_if(true).can_evolve()
     }
 
     /// Returns the codec, manifest and schema hash of each name, in sorted order.

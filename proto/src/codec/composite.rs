@@ -9,7 +9,8 @@
 //! decode every version whose parts the program can convert.
 //!
 //! A composite whose parts all prefer bincode is plain bincode. Any other composite is
-//! [framed](super::framed), except for peers of earlier releases, which decode only bincode.
+//! [framed](super::framed), except for a peer that is not known to accept the preferred codecs of
+//! its parts.
 
 mod codecs;
 mod container;
@@ -45,7 +46,6 @@ use super::framed::{FRAMED, Reader, Writer};
 use super::json::{self, CompositeJson};
 use super::layout::Check;
 use super::shape::Shape;
-use super::wildcard::FRAMED_PARTS;
 use super::{
     Bincode, Codec, CodecEntry, CodecError, CodecFault, Encoding, Origin, RemoteMessage,
     catch_panic, decode_reply,
@@ -370,15 +370,14 @@ impl<M: Composite, const AT: usize> SendableVersion<M, AT> {
     const FRAMED: Encoding<M> = {
         let parts = Parts {
             accepted: |accepts| {
-                accepts(FRAMED, FRAMED_PARTS, None)
-                    && M::framed_parts_accepted(part_versions(AT, M::PART_VERSIONS), accepts)
+                M::framed_parts_accepted(part_versions(AT, M::PART_VERSIONS), accepts)
             },
             list: Self::LIST_PARTS,
         };
         Encoding::new::<Framed<AT>>(Self::NAME, None)
             .into_framed(parts, Framed::<AT>::encode_with_check)
     };
-    /// The encodings of the version in order of preference. Every release decodes the last one.
+    /// The encodings of the version in order of preference. The last one is in bincode.
     const ENCODINGS: &'static [Encoding<M>] =
         if M::CODECS.is_framed() { &[Self::FRAMED, Self::ENCODING] } else { &[Self::ENCODING] };
     #[cfg(feature = "json")]

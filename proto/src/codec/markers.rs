@@ -13,15 +13,16 @@
 //! | `tellwire.v1.State` | replicates no state | The message of replicated state |
 //! | `tellwire.v1.u64` | does not rely on its `LAST` frame | The built-in messages |
 //!
-//! The membership protocol has markers too: the roles `tellwire.2` and `tellwire.3`, and the
-//! settings key `version`.
+//! The membership protocol has markers too: the roles `tellwire.2` and `tellwire.3` in a member's
+//! profile, and the key `version` in the shared settings.
 
 use super::framed::FRAMED;
 use super::wildcard::wildcard_entry;
 use super::{Accepted, CodecEntry};
 
 /// The registry entries that every node lists although no message has their names.
-pub static MARKERS: &[CodecEntry] = &[wildcard_entry::<7>(), wildcard_entry::<8>()];
+pub static MARKERS: &[CodecEntry] =
+    &[wildcard_entry::<7>(), wildcard_entry::<8>(), wildcard_entry::<9>()];
 
 /// Returns whether a registry fingerprint shows that its node is older than release `06f4296f`.
 ///
@@ -48,6 +49,7 @@ pub(super) fn mark_fingerprint(hash: u64) -> u64 {
 
 pub(super) const LAYOUTS: (&str, &str) = ("layout", "tellwire.v1.Layouts");
 pub(super) const PARTS: (&str, &str) = (FRAMED, "tellwire.v1.Parts");
+pub(super) const TASK_LIMIT: (&str, &str) = ("bincode", "tellwire.v1.TaskLimit");
 /// A name that every node since release `06f4296f` lists, whatever its features.
 const PUBLISH: (&str, &str) = ("bincode", "tellwire.v1.Publish");
 /// The upper 16 bits of a node's fingerprint.

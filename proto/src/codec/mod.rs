@@ -54,7 +54,7 @@ pub use self::registry::{Mismatch, decode_reply};
 #[doc(hidden)]
 pub use self::reply::RemoteReply;
 #[doc(hidden)]
-pub use self::wildcard::{ANY_FORMAT, ANY_JSON, ANY_REPLY, ANYTHING, FRAMED_PARTS, MADE_IN_JSON};
+pub use self::wildcard::{ANY_FORMAT, ANY_JSON, ANY_REPLY, ANYTHING, MADE_IN_JSON};
 
 pub mod guard;
 pub mod schema;

@@ -1,8 +1,8 @@
 //! Parts of composite messages: the encoding of a message inside a `Result`, `Option` or `Vec`.
 //!
-//! A composite is encoded in bincode if its parts are, and for peers of earlier releases. Bincode
-//! writes values consecutively, so each part can be encoded and decoded separately, in its own
-//! version.
+//! A composite is encoded in bincode if its parts are, and as a fallback for any other composite.
+//! Bincode writes values consecutively, so each part can be encoded and decoded separately, in its
+//! own version.
 
 use std::fmt;
 

@@ -1,7 +1,7 @@
 //! Wildcard manifests. A node that makes untyped asks lists these names to announce that it accepts
 //! replies of any type in a codec.
 
-use super::markers::{LAYOUTS, PARTS};
+use super::markers::{LAYOUTS, PARTS, TASK_LIMIT};
 use super::{Codec, CodecEntry, CodecFault, Origin, RemoteMessage};
 
 /// A placeholder message type for the wildcard at `INDEX` of [`NAMES`]. No message is ever
@@ -50,17 +50,15 @@ pub static ANY_FORMAT: &[CodecEntry] = &[
     wildcard_entry::<4>(),
     wildcard_entry::<5>(),
 ];
-/// The wildcard manifest that matches all framed composites.
-pub const FRAMED_PARTS: &str = "tellwire.v1.Parts";
 /// The wildcard manifest that matches every manifest in its codec.
 pub const ANYTHING: &str = "tellwire.v1.Anything";
 /// The wildcard manifest that matches replies of any type in its codec, but not tells.
 pub const ANY_REPLY: &str = "tellwire.v1.Reply";
-/// The wildcard manifest that matches all composite types in JSON. Older releases decode composites
-/// only from bincode, and do not list this manifest.
+/// The wildcard manifest that matches all composite types in JSON. A node without the feature
+/// `json` does not list this manifest.
 pub const MADE_IN_JSON: &str = "tellwire.v1.made";
-/// The wildcard names, as pairs of a tellwire codec and a wildcard manifest.
-const NAMES: [(&str, &str); 9] = [
+/// The wildcard names and the [markers](super::markers), as pairs of a codec and a manifest.
+const NAMES: [(&str, &str); 10] = [
     ("json", ANYTHING),
     ("bincode", ANYTHING),
     ("cbor", ANYTHING),
@@ -70,4 +68,5 @@ const NAMES: [(&str, &str); 9] = [
     ("json", MADE_IN_JSON),
     PARTS,
     LAYOUTS,
+    TASK_LIMIT,
 ];

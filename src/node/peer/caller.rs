@@ -56,8 +56,7 @@ impl Caller {
     /// known incarnation that sent the ask.
     pub(crate) fn choose<R: RemoteMessage>(&self) -> Result<ChosenEncoding<R>, SendFailure> {
         let Some(formats) = &self.formats else { return self.peer.negotiation.choose_reply() };
-        let chosen = formats.choose().map_or_else(|| self.peer.negotiation.choose_reply(), Ok)?;
-        Ok(if formats.needs_unframed() { chosen.unframed() } else { chosen })
+        formats.choose().map_or_else(|| self.peer.negotiation.choose_reply(), Ok)
     }
 
     /// Resolves the wire name of an already encoded reply. Fails if the caller does not accept the

@@ -127,8 +127,7 @@ impl Peer {
 
     #[cold]
     pub(super) fn send_cancel(&self, correlation: u64) {
-        let is_supported = self.negotiation.check("bincode", CANCEL_MARKER).is_ok();
-        if is_supported && self.outbox.offer_cancel(correlation).is_err() {
+        if self.outbox.offer_cancel(correlation).is_err() {
             tracing::trace!(peer = %self.address, "cancellation dropped; the control lane is full");
         }
     }
@@ -139,7 +138,6 @@ fn is_after(correlation: u64, other: u64) -> bool {
     other.wrapping_sub(correlation) > u64::MAX / 2
 }
 
-/// A manifest that exactly the releases with the `CANCEL` frame list.
 pub(crate) const CANCEL_MARKER: &str = "tellwire.v1.Stream";
 /// The number of records beyond the peer's unanswered asks, for asks that have not arrived yet.
 const SPARE_RECORDS: usize = 4_096;

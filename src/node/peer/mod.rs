@@ -74,8 +74,8 @@ pub(crate) struct Peer {
     pub(crate) dial_failed: Notify,
     /// Notified when a link is established.
     pub(crate) linked: Notify,
-    /// Whether the peer has been sent this node's final receive count and understands the `LAST`
-    /// frame. Such a peer accounts for its later messages itself.
+    /// Whether the peer has been sent this node's final receive count. Such a peer accounts for its
+    /// later messages itself.
     pub(crate) was_sent_final_count: AtomicBool,
     /// Whether the peer is currently disconnected, in backoff, or quarantined.
     pub(crate) is_disconnected: AtomicBool,
@@ -362,12 +362,7 @@ impl Peer {
         let mut frames = self.outbox.take_control();
         if !is_accepting && self.unanswered.load(Ordering::Acquire) == 0 {
             match frame::encode_last(self.take_ack(), &mut frames) {
-                // Nodes of the first release ignore the `LAST` frame. Such nodes are recognized by
-                // not listing built-in types such as `u64`.
-                Ok(()) => {
-                    let supports_last = self.negotiation.lists::<u64>() == Some(true);
-                    self.was_sent_final_count.store(supports_last, Ordering::Release);
-                }
+                Ok(()) => self.was_sent_final_count.store(true, Ordering::Release),
                 Err(error) => log_invalid_own_frame(&error),
             }
         }
@@ -450,15 +445,12 @@ impl Peer {
     }
 
     /// Returns the name under which messages of another build's format can be forwarded, or `None`
-    /// if the peer has no use for the format. Fails if the format has found no room, either among
-    /// the interned formats or on the link.
+    /// if the format has found no room, either among the interned formats or on the link, and the
+    /// peer is this node itself. For any other peer, that is an error.
     pub(crate) fn name_of(
         &self,
         format: Option<&'static Interned>,
     ) -> Result<Option<WireName>, TellError> {
-        if self.negotiation.supports_layouts() == Some(false) {
-            return Ok(None);
-        }
         let name = format.and_then(|format| self.outbox.name_of(format));
         // This node itself loses nothing by a conversion into its own layout.
         if name.is_none() && self.inputs.is_some() {

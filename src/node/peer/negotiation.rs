@@ -28,7 +28,7 @@ use parking_lot::RwLock;
 use crate::association::control::Rest;
 use crate::codec::{
     ANY_REPLY, ANYTHING, Accepted, AreTaken, Bincode, Codec, CodecEntry, CodecRegistry, Encoding,
-    FRAMED, FRAMED_PARTS, MADE, MADE_IN_JSON, Mismatch, RemoteMessage,
+    MADE, MADE_IN_JSON, Mismatch, RemoteMessage,
 };
 use crate::deterministic::HashMap;
 use crate::event::{RegistryDifference, SchemaMismatch};
@@ -227,21 +227,6 @@ impl Negotiation {
         self.known.read().as_ref()?.reply_formats.clone()
     }
 
-    /// Returns whether the peer is known to run a release without framed composites.
-    pub(crate) fn is_earlier_release(&self) -> bool {
-        !self.has_same_registry.load(Ordering::Acquire)
-            && self.known.read().as_ref().is_some_and(|known| !known.supports_framing())
-    }
-
-    /// Returns whether the peer reads values through their layouts, or `None` if that is not known
-    /// yet.
-    pub(crate) fn supports_layouts(&self) -> Option<bool> {
-        if self.has_same_registry.load(Ordering::Acquire) {
-            return Some(true);
-        }
-        self.known.read().as_ref().map(|known| known.accepted.supports_layouts())
-    }
-
     /// Returns whether the peer accepts replies of any type in the format `codec`.
     pub(crate) fn accepts_replies_in(&self, codec: &str) -> bool {
         let known = self.known.read();
@@ -277,10 +262,8 @@ impl Negotiation {
         let known = self.known.read();
         let known = known.as_ref()?;
         let lists = |codec: &str, manifest: &str| known.accepted.find(codec, manifest).is_some();
-        let lists_all = |parts_accepted: AreTaken| {
-            known.supports_composites()
-                && parts_accepted(&|codec, manifest, _| lists(codec, manifest))
-        };
+        let lists_all =
+            |parts_accepted: AreTaken| parts_accepted(&|codec, manifest, _| lists(codec, manifest));
         let is_listed = |encoding: &Encoding<M>| {
             lists(encoding.codec(), encoding.manifest())
                 || encoding.are_taken().is_some_and(lists_all)
@@ -319,7 +302,7 @@ impl Negotiation {
     pub(crate) fn check(&self, codec: &str, manifest: &'static str) -> Result<(), TellError> {
         let known = self.known.read();
         let Some(known) = known.as_ref() else { return Ok(()) };
-        let is_composite = manifest.starts_with(MADE) && known.supports_composites();
+        let is_composite = manifest.starts_with(MADE);
         if known.accepts_unlisted || is_composite || known.accepted.find(codec, manifest).is_some()
         {
             return Ok(());
@@ -367,9 +350,7 @@ impl KnownRegistry {
         }
         match refusal {
             Choice::Unknown if self.accepts_unlisted => Choice::Send(fallback_form::<M>()),
-            Choice::Unknown if M::MADE.is_some() && self.supports_composites() => {
-                self.choose_for_unlisted_parts::<M>()
-            }
+            Choice::Unknown if M::MADE.is_some() => self.choose_for_unlisted_parts::<M>(),
             refusal => refusal,
         }
     }
@@ -383,7 +364,7 @@ impl KnownRegistry {
                 return Choice::SchemaMismatch { manifest: M::MANIFEST, here, there };
             }
         }
-        Choice::Send(if self.supports_framing() { 0 } else { fallback_form::<M>() })
+        Choice::Send(0)
     }
 
     /// Checks that the peer accepts an encoding, either by name or, for a composite, by accepting
@@ -392,13 +373,11 @@ impl KnownRegistry {
         let may_evolve = |local: &Descriptor| self.accepted.may_evolve(local);
         let accepts_all = |parts_accepted: AreTaken| {
             let parts = encoding.part_descriptors();
-            self.supports_composites()
-                && parts_accepted(&|codec, manifest, schema| {
-                    let is_part =
-                        |part: &&Descriptor| (part.codec, part.manifest) == (codec, manifest);
-                    let may_evolve = || parts.iter().find(is_part).is_some_and(may_evolve);
-                    self.check_listed(codec, manifest, schema, may_evolve).is_ok()
-                })
+            parts_accepted(&|codec, manifest, schema| {
+                let is_part = |part: &&Descriptor| (part.codec, part.manifest) == (codec, manifest);
+                let may_evolve = || parts.iter().find(is_part).is_some_and(may_evolve);
+                self.check_listed(codec, manifest, schema, may_evolve).is_ok()
+            })
         };
         match self.check_descriptor(encoding) {
             Err(Rejection::Unlisted) if encoding.parts_accepted().is_some_and(accepts_all) => {
@@ -432,15 +411,6 @@ impl KnownRegistry {
             Some((here, there)) => Err(Rejection::SchemaMismatch { here, there }),
             None => Ok(()),
         }
-    }
-
-    /// Returns whether the peer runs a release that supports composite messages.
-    fn supports_composites(&self) -> bool {
-        self.accepted.find(<Bincode as Codec<()>>::NAME, <()>::MANIFEST).is_some()
-    }
-
-    fn supports_framing(&self) -> bool {
-        self.accepted.find(FRAMED, FRAMED_PARTS).is_some()
     }
 }
 
@@ -485,14 +455,6 @@ impl<M: RemoteMessage> ChosenEncoding<M> {
         let mut forms = (0..=u8::MAX).zip(encodings::<M>());
         let (form, encoding) = forms.find(|(_, encoding)| is_accepted(encoding.codec()))?;
         Some(Self { encoding, form, is_provisional: false })
-    }
-
-    /// Replaces a framed composite by the same version in bincode.
-    #[cold]
-    pub(crate) fn unframed(self) -> Self {
-        let next = self.form.checked_add(1).filter(|_| self.encoding.codec() == FRAMED);
-        let next = next.and_then(|form| Some((form, encodings::<M>().nth(form.into())?)));
-        next.map_or(Self { ..self }, |(form, encoding)| Self { encoding, form, ..self })
     }
 
     /// Picks JSON if the message is a composite that can be encoded as JSON.
@@ -540,8 +502,8 @@ const fn has_alternatives<M>(versions: &[&[Encoding<M>]]) -> bool {
 /// Returns the index of the fallback form, for a peer that is not known to accept any form. The
 /// fallback is the oldest version in its first format.
 fn fallback_form<M: RemoteMessage>() -> u8 {
-    // A peer that lists none of a composite's parts uses its own types for the parts, and has
-    // always been sent the newest version in bincode.
+    // A peer that lists none of a composite's parts uses its own types for the parts, and gets the
+    // newest version in bincode.
     if M::MADE.is_some() {
         return u8::from(M::ENCODINGS.first().is_some_and(|formats| formats.len() > 1));
     }
@@ -578,7 +540,8 @@ fn difference(
     difference
 }
 
-/// Returns whether a manifest is internal to tellwire. Other releases may not know such a manifest.
+/// Returns whether a manifest is internal to tellwire. Which of these a node lists depends on its
+/// features and its version.
 fn is_internal(manifest: &str) -> bool {
     manifest.starts_with("tellwire.v")
 }

@@ -6,14 +6,12 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use crate::codec::{
-    ANY_REPLY, ANYTHING, Accepted, FRAMED, FRAMED_PARTS, MADE_IN_JSON, RemoteMessage, is_wire_name,
-};
+use crate::codec::{ANY_REPLY, ANYTHING, Accepted, MADE_IN_JSON, RemoteMessage, is_wire_name};
 use crate::frame::MAX_REPLY_FORMATS_BYTES;
 use crate::node::peer::negotiation::ChosenEncoding;
 
 /// A space-separated list of format names. Includes [`MADE_IN_JSON`] if the caller lists that
-/// manifest, and [`UNFRAMED`] if the caller runs a release without framed composites.
+/// manifest.
 #[derive(Debug, Clone)]
 pub(crate) struct ReplyFormats(Arc<str>);
 
@@ -21,9 +19,6 @@ impl ReplyFormats {
     /// Extracts the reply formats from a peer's accepted list, keeping as many as fit in a header.
     pub(crate) fn from_accepted(accepted: &Accepted) -> Option<Self> {
         let mut formats = String::new();
-        if accepted.find(FRAMED, FRAMED_PARTS).is_none() {
-            formats.extend([UNFRAMED, " "]);
-        }
         for (codec, manifest, _) in accepted.iter() {
             let name = match manifest {
                 ANY_REPLY | ANYTHING => codec,
@@ -49,11 +44,6 @@ impl ReplyFormats {
         is_wire_name(wire_name) && wire_name.split(':').next().is_some_and(|codec| self.has(codec))
     }
 
-    /// Returns whether the caller cannot decode framed composites.
-    pub(crate) fn needs_unframed(&self) -> bool {
-        self.has(UNFRAMED)
-    }
-
     fn has(&self, name: &str) -> bool {
         self.split(' ').any(|format| format == name)
     }
@@ -72,6 +62,3 @@ impl Deref for ReplyFormats {
         &self.0
     }
 }
-
-/// A word that is not a valid format name, and that earlier releases therefore ignore.
-const UNFRAMED: &str = "tellwire.v1.unframed";

@@ -24,8 +24,6 @@ pub(crate) struct PeerTable {
     uids: DashMap<Uid, Address>,
     /// The addresses that are currently being dialed for an identity check.
     identity_checks: Mutex<BTreeSet<Address>>,
-    /// The peers that ran an earlier release when they last sent their list of codecs.
-    earlier_releases: Mutex<BTreeSet<Address>>,
     /// The accumulated metrics of evicted peers.
     pub(crate) evicted: EvictedMetrics,
     /// The reply overflow of all remote peers, in bytes.
@@ -54,31 +52,9 @@ impl PeerTable {
             by_address,
             uids: dash_map(),
             identity_checks: Mutex::default(),
-            earlier_releases: Mutex::default(),
             evicted: EvictedMetrics::default(),
             reply_overflow: Arc::default(),
         }
-    }
-
-    /// Records the release of a peer that has sent its list of codecs.
-    pub(crate) fn note_release(&self, peer: &Peer) {
-        if peer.negotiation.is_earlier_release() {
-            let mut earlier = self.earlier_releases.lock();
-            if earlier.len() % PRUNE_INTERVAL == 0 {
-                earlier.retain(|address| self.is_earlier_release(address));
-            }
-            earlier.insert(peer.address.clone());
-        }
-    }
-
-    /// Returns whether any peer that `is_relevant` selects runs an earlier release.
-    pub(crate) fn has_earlier_release(&self, is_relevant: impl Fn(&Address) -> bool) -> bool {
-        let earlier = self.earlier_releases.lock().clone();
-        earlier.iter().any(|address| is_relevant(address) && self.is_earlier_release(address))
-    }
-
-    fn is_earlier_release(&self, address: &Address) -> bool {
-        self.view(address, |peer| peer.negotiation.is_earlier_release()) == Some(true)
     }
 
     /// Returns the entry for this node itself.
@@ -255,6 +231,3 @@ impl EvictedMetrics {
 
 /// The maximum number of concurrent identity checks.
 const MAX_IDENTITY_CHECKS: usize = 16;
-
-/// The number of noted peers after which those that are gone or upgraded are removed.
-const PRUNE_INTERVAL: usize = 16;

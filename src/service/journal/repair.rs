@@ -103,7 +103,7 @@ impl StoredState {
     /// Returns the errors of [`replace`](Self::replace), except for [`JournalError::OtherState`].
     pub async fn replace_type<S: RemoteMessage>(self, state: &S) -> Result<bool, JournalError> {
         let mut bytes = Vec::new();
-        let codec = encode_stored(state, &mut bytes, || true)?;
+        let codec = encode_stored(state, &mut bytes)?;
         check_round_trip(state, codec, S::MANIFEST, &bytes)?;
         Ok(self.write(Some((format::with_codec::<S>(codec), bytes))).await?)
     }

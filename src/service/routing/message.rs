@@ -97,7 +97,7 @@ impl<M: RemoteMessage> Message for M {
     fn buffer(&self, sender: Option<&str>) -> Result<BufferedTell, TellError> {
         let mut bytes = Vec::new();
         let sender = sender.map(str::to_owned);
-        let codec = encode_stored(self, &mut bytes, || true)?;
+        let codec = encode_stored(self, &mut bytes)?;
         let size = bytes.len();
         let tell = move |to: &RemoteRef| {
             let registry = &to.core().registry;

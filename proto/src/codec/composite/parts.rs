@@ -54,7 +54,7 @@ fn checked<T: Part>(version: usize) -> Option<(WriteChecked<T>, Option<&'static 
     if let Some(encoding) = encodings.find(|encoding| encoding.codec() == BINCODE) {
         return Some((encoding.checked?, encoding.descriptor().traced()));
     }
-    // A part that has only other codecs is still written in bincode for earlier releases.
+    // A part that has only other codecs is still written in bincode for a composite's fallback.
     if const { cfg!(panic = "unwind") && Codecs::of::<T>().is_framed() } {
         let write: WriteChecked<T> = Bincode::encode_with_check;
         return (version == 0).then(|| (write, Traceable::of::<T>().trace()));

@@ -7,8 +7,7 @@ use crate::codec::{self, Codec, CodecError, RemoteMessage, catch_panic};
 /// Encodes a value that outlives this process or this build, and returns the name of the codec.
 ///
 /// The result differs from that of [`codec::encode`] only for a composite, whose parts get their
-/// own codecs. Earlier releases can read a composite in JSON, but not a framed composite, so
-/// `may_frame` is asked first.
+/// own codecs.
 ///
 /// # Errors
 /// Returns the same errors as [`codec::encode_checked`].
@@ -16,7 +15,6 @@ use crate::codec::{self, Codec, CodecError, RemoteMessage, catch_panic};
 pub fn encode_stored<M: RemoteMessage>(
     message: &M,
     out: &mut Vec<u8>,
-    may_frame: impl FnOnce() -> bool,
 ) -> Result<&'static str, CodecError> {
     let own = |out| codec::encode_own(message, out).map(|()| M::Codec::NAME);
     let Some(composite) = M::MADE.filter(MadeOf::is_framed) else {
@@ -27,7 +25,7 @@ pub fn encode_stored<M: RemoteMessage>(
     #[cfg(not(feature = "json"))]
     let fits_json = || false;
     let in_json = composite.in_json.filter(|_| composite.codecs == Codecs::Json && fits_json());
-    let encoding = in_json.or_else(|| M::ENCODINGS.first()?.first().filter(|_| may_frame()));
+    let encoding = in_json.or_else(|| M::ENCODINGS.first()?.first());
     let Some(encoding) = encoding else { return own(out) };
     codec::encode_checked(encoding, message, out).map(|()| encoding.codec())
 }

@@ -16,7 +16,7 @@ pub struct Written<'a> {
     pub schema: Option<u64>,
     /// The hash of the writer's layout.
     pub layout_hash: Option<u64>,
-    /// The writer's layout. An earlier release passes on only the hash that it finds in a store.
+    /// The writer's layout. It is missing in a store, and where a message has no room for it.
     pub layout_text: Option<&'a str>,
     /// Whether the writer has declared `evolve`.
     pub is_marked: bool,
@@ -75,7 +75,7 @@ pub fn add_layout_texts<T: fmt::Display>(
     })
 }
 
-/// Returns the format that a release without the word `!exact` writes for the same value.
+/// Returns the format without the word `!exact`, which some stored values lack.
 #[must_use]
 pub fn without_exact(format: &str) -> Cow<'_, str> {
     if !format.contains(EXACT) {
@@ -95,7 +95,7 @@ pub fn with_exact(format: &str) -> String {
     exact.join(" ")
 }
 
-/// Returns the format that a release without layouts writes for the same value.
+/// Returns the format that the same value has if it is stored without layouts.
 #[must_use]
 pub fn without_layouts(format: &str) -> Cow<'_, str> {
     if !format.contains(['~', '!']) {

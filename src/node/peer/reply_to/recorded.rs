@@ -17,8 +17,6 @@ type Recorded = (String, Vec<u8>);
 
 /// Receives the reply of one turn.
 pub(crate) struct Recorder {
-    /// Whether all members can read framed composites.
-    may_frame: bool,
     /// The wire names that the reader of the reply is known to accept.
     accepted: Vec<String>,
     observers: Arc<Observers>,
@@ -44,12 +42,8 @@ pub(crate) struct Idempotency {
 }
 
 impl Recorder {
-    pub(crate) fn new(
-        may_frame: bool,
-        accepted: Vec<String>,
-        observers: Arc<Observers>,
-    ) -> Arc<Self> {
-        Arc::new(Self { may_frame, accepted, observers, result: OnceLock::new() })
+    pub(crate) fn new(accepted: Vec<String>, observers: Arc<Observers>) -> Arc<Self> {
+        Arc::new(Self { accepted, observers, result: OnceLock::new() })
     }
 
     /// Returns the handle through which the handler replies.
@@ -131,7 +125,7 @@ impl Recorder {
                 return Ok((encoding.descriptor().format(), payload));
             }
         }
-        let codec = encode_stored(reply, &mut payload, || self.may_frame)?;
+        let codec = encode_stored(reply, &mut payload)?;
         diagnostics.check_readable(reply, codec, R::MANIFEST, &payload);
         Ok((format::with_codec::<R>(codec), payload))
     }

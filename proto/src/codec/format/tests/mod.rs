@@ -285,7 +285,7 @@ fn evolving_type_without_layout_is_refused() {
     assert!(read::<Plain<Unwraps>>(plain(1_u32)).is_ok());
     assert_refused(read::<Plain<Unwraps>>(evolving(1_u32)), "has no layout");
     assert_refused(read_for::<Plain<u32>>(Usage::Message, evolving(Unwraps(1))), "has no layout");
-    assert!(encode_stored(&evolving(Unwraps(1)), &mut Vec::new(), || true).is_err());
+    assert!(encode_stored(&evolving(Unwraps(1)), &mut Vec::new()).is_err());
 }
 
 #[test]
@@ -349,7 +349,7 @@ fn bincode_parts_of_framed_composite_are_converted() {
         vec![Ok(Some(plain(part))), Err(Text("no".into())), Ok(None)]
     }
     let mut bytes = Vec::new();
-    let codec = encode_stored(&list(AB), &mut bytes, || true).unwrap();
+    let codec = encode_stored(&list(AB), &mut bytes).unwrap();
     let format =
         stored_format::<Vec<Result<Option<Plain<Ab>>, Text>>>().replacen("bincode", codec, 1);
     assert!(format.starts_with("parts:"), "{format}");
@@ -382,10 +382,10 @@ fn stored_variant_after_skipped_variant_is_refused() {
         Paid,
     }
     let mut out = Vec::new();
-    assert!(encode_stored(&plain(Phase::Open), &mut out, || true).is_ok());
+    assert!(encode_stored(&plain(Phase::Open), &mut out).is_ok());
     for error in [
-        encode_stored(&plain((1, Phase::Paid)), &mut out, || true).unwrap_err(),
-        encode_stored(&vec![plain(Phase::Paid)], &mut out, || true).unwrap_err(),
+        encode_stored(&plain((1, Phase::Paid)), &mut out).unwrap_err(),
+        encode_stored(&vec![plain(Phase::Paid)], &mut out).unwrap_err(),
     ] {
         assert!(error.to_string().contains("`Phase::Paid` would be read as another"), "{error}");
     }

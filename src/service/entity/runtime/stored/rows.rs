@@ -125,7 +125,7 @@ impl Access {
 
     /// Returns a recorder for a reply whose reader accepts these wire names.
     pub(crate) fn recorder(&self, accepted: Vec<String>) -> Arc<Recorder> {
-        Recorder::new(true, accepted, Arc::clone(&self.core.observers))
+        Recorder::new(accepted, Arc::clone(&self.core.observers))
     }
 
     /// Returns the recorder for the reply to a request, which `consume` posts as the outcome.
@@ -170,7 +170,7 @@ impl Access {
             tracing::info!(entity = ?self.entity, "deleting a schedule that no host declares");
             return true;
         }
-        // An earlier release has erased the sender of a limited task, which it took for a request.
+        // A store may hold a limited task whose sender was erased like the sender of a request.
         let is_limited = self.runtime.turns.is_task && is_shared_key(&self.entity.key);
         let sender = || Requester::of(&row.format, &row.message);
         if is_limited && sender().is_some_and(|sender| sender.is_erased()) {
