@@ -9,12 +9,11 @@
 
 use std::time::{Duration, Instant};
 
-use tellwire::Node;
 use tellwire::Store;
 use tellwire::node::Context;
-use tellwire::testkit::simulation::BoxError;
 use tellwire::testkit::{Faults, Simulation, World};
 use tellwire::time::Schedule;
+use tellwire::{BoxError, Node};
 
 const WAIT: Duration = Duration::from_secs(10);
 const MONTH: Duration = Duration::from_secs(30 * 86_400);

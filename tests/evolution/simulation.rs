@@ -25,9 +25,8 @@ use tellwire::entity::PersistentEntity;
 use tellwire::node::{AskError, Context};
 use tellwire::prelude::RouteAskError;
 use tellwire::testkit::cluster::Seeds;
-use tellwire::testkit::simulation::BoxError;
 use tellwire::testkit::{Faults, Simulation, World};
-use tellwire::{Node, NodeBuilder, Store};
+use tellwire::{BoxError, Node, NodeBuilder, Store};
 use tokio::time::{Instant, sleep};
 
 #[test]

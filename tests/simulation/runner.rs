@@ -5,12 +5,12 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, SystemTime};
 
-use tellwire::Node;
 use tellwire::Store;
 use tellwire::node::Context;
-use tellwire::testkit::simulation::{BoxError, Failure, FailureKind};
+use tellwire::testkit::simulation::{Failure, FailureKind};
 use tellwire::testkit::{Faults, Simulation, TestClock, World};
 use tellwire::time::Schedule;
+use tellwire::{BoxError, Node};
 use tokio::time::{Instant, sleep};
 
 use crate::shop::{Counter, DAY, Order, Provider, WAIT, pay_orders, start_shop};

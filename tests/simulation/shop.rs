@@ -4,13 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tellwire::Node;
 use tellwire::Store;
 use tellwire::entity::PersistentEntity;
 use tellwire::node::Context;
 use tellwire::testkit::World;
-use tellwire::testkit::simulation::BoxError;
 use tellwire::time::Schedule;
+use tellwire::{BoxError, Node};
 use tokio::time::sleep;
 
 pub(crate) const WAIT: Duration = Duration::from_secs(10);

@@ -5,10 +5,10 @@ use std::time::{Duration, SystemTime};
 use tellwire::entity::{Task, TaskId};
 use tellwire::journal::Retention;
 use tellwire::node::Context;
-use tellwire::testkit::simulation::{BoxError, FailureKind};
+use tellwire::testkit::simulation::FailureKind;
 use tellwire::testkit::{Faults, Simulation, TestClock, World};
 use tellwire::time::Schedule;
-use tellwire::{Node, Store};
+use tellwire::{BoxError, Node, Store};
 use tokio::time::sleep;
 
 use crate::shop::{DAY, WAIT};

@@ -7,11 +7,11 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::time::{sleep, timeout};
 
-use super::BoxError;
 use super::failure::{Cause, Seconds};
 use super::scenario::{Outsider, Pace};
 use super::state::{CLIENT, State};
 use super::world::{Place, World};
+use crate::BoxError;
 use crate::membership::MemberStatus;
 use crate::node::schedule::process::Process;
 use crate::node::{Node, NodeBuilder, StartError};

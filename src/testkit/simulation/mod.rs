@@ -8,8 +8,7 @@
 //!
 //! ```
 //! use std::time::Duration;
-//! use tellwire::Store;
-//! use tellwire::testkit::simulation::BoxError;
+//! use tellwire::{BoxError, Store};
 //! use tellwire::testkit::{Simulation, World};
 //! use tellwire::{Node, node::Context};
 //!
@@ -59,6 +58,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use self::progress::Progress;
+use crate::BoxError;
 use crate::node::{Node, NodeBuilder};
 use crate::store::Store;
 use crate::testkit::cluster::Seeds;
@@ -67,9 +67,6 @@ pub use self::failure::{Failure, FailureKind};
 pub use self::faults::Faults;
 pub use self::scenario::Scenario;
 pub use self::world::World;
-
-/// The error type of start functions and tests.
-pub type BoxError = crate::BoxError;
 
 /// A runner that tests an application under many seeded sequences of faults.
 ///

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use super::BoxError;
 use super::scenario::Outsider;
 use super::state::State;
+use crate::BoxError;
 use crate::node::NodeBuilder;
 use crate::store::Store;
 use crate::transport::InProcessNetwork;

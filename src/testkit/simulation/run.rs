@@ -14,7 +14,8 @@ use super::panics::Capture;
 use super::scenario::{Horizon, Scenario};
 use super::state::State;
 use super::watchdog::Watchdog;
-use super::{BoxError, Faults, Simulation, World};
+use super::{Faults, Simulation, World};
+use crate::BoxError;
 use crate::deterministic;
 use crate::node::clock::test_clock::Timetable;
 

@@ -11,11 +11,12 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::Simulation;
 use super::disruptions::Disruptions;
 use super::failure::{Cause, Entry};
 use super::hosts::Deployment;
 use super::scenario::{Horizon, LASTING, Scenario};
-use super::{BoxError, Simulation};
+use crate::BoxError;
 use crate::deterministic::run::START_TIME;
 use crate::event::DeadLetter;
 use crate::node::{DeadLetterStream, Observed};

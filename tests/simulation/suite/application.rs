@@ -4,15 +4,14 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
-use tellwire::Node;
 use tellwire::Store;
 use tellwire::codec::Bincode;
 use tellwire::entity::PersistentEntity;
 use tellwire::membership::ClusterId;
 use tellwire::node::{Actor, Context};
 use tellwire::testkit::World;
-use tellwire::testkit::simulation::BoxError;
 use tellwire::time::Schedule;
+use tellwire::{BoxError, Node};
 use tokio::time::{Instant, sleep};
 
 use super::ledger::{Instance, Ledger};

@@ -10,9 +10,8 @@ use tellwire::codec::Bincode;
 use tellwire::entity::PersistentEntity;
 use tellwire::node::Context;
 use tellwire::testkit::World;
-use tellwire::testkit::simulation::BoxError;
 use tellwire::time::Schedule;
-use tellwire::{Node, Store};
+use tellwire::{BoxError, Node, Store};
 use tokio::time::sleep;
 
 use super::application::{Host, PLANNED_ERROR};

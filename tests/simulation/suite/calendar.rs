@@ -8,10 +8,9 @@ use tellwire::codec::Bincode;
 use tellwire::entity::{PersistentEntity, Task};
 use tellwire::node::Context;
 use tellwire::testkit::cluster::Seeds;
-use tellwire::testkit::simulation::BoxError;
 use tellwire::testkit::{Faults, Simulation, World};
 use tellwire::time::Schedule;
-use tellwire::{Node, Store};
+use tellwire::{BoxError, Node, Store};
 use tokio::time::sleep;
 
 use super::workload::WAIT;

@@ -26,8 +26,9 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use tellwire::BoxError;
 use tellwire::testkit::cluster::Seeds;
-use tellwire::testkit::simulation::{BoxError, Failure, FailureKind, Scenario};
+use tellwire::testkit::simulation::{Failure, FailureKind, Scenario};
 use tellwire::testkit::{Faults, Simulation, World};
 
 use self::ledger::Ledger;

@@ -288,7 +288,7 @@ async fn check_counters(world: &World, ledger: &Ledger) -> Checked {
     Ok(())
 }
 
-type Checked = Result<(), tellwire::testkit::simulation::BoxError>;
+type Checked = Result<(), tellwire::BoxError>;
 
 /// How long after the membership has healed a target may still fail, for example because a new
 /// cluster waits for the lease of the old.

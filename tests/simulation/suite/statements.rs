@@ -8,8 +8,7 @@ use tellwire::codec::Bincode;
 use tellwire::entity::{Collection, PersistentEntity, Span};
 use tellwire::node::Context;
 use tellwire::testkit::World;
-use tellwire::testkit::simulation::BoxError;
-use tellwire::{Node, Store};
+use tellwire::{BoxError, Node, Store};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 

@@ -167,7 +167,7 @@ impl Request {
     }
 }
 
-type Result = std::result::Result<(), tellwire::testkit::simulation::BoxError>;
+type Result = std::result::Result<(), tellwire::BoxError>;
 
 pub(super) const WAIT: Duration = Duration::from_secs(10);
 pub(super) const MAX_REMINDER_DELAY_MS: u64 = 8_000;

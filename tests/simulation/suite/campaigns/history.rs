@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
+use tellwire::BoxError;
 use tellwire::entity::Span;
 use tellwire::testkit::World;
-use tellwire::testkit::simulation::BoxError;
 use tokio::time::Instant;
 
 use super::application::campaign;

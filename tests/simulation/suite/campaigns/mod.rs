@@ -13,8 +13,8 @@ mod workload;
 
 use std::time::Duration;
 
+use tellwire::BoxError;
 use tellwire::node::Peers;
-use tellwire::testkit::simulation::BoxError;
 use tellwire::testkit::{Simulation, World};
 use tokio::time::sleep;
 

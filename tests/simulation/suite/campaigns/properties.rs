@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tellwire::BoxError;
 use tellwire::testkit::Faults;
-use tellwire::testkit::simulation::BoxError;
 
 use super::RELEASES;
 use super::application::{CONCURRENCY, RATE, RATE_PERIOD, TURN_TIME, bonus};

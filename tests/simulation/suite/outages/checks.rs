@@ -3,10 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tellwire::Node;
 use tellwire::membership::Phase;
-use tellwire::testkit::simulation::BoxError;
 use tellwire::testkit::{Faults, World};
+use tellwire::{BoxError, Node};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 

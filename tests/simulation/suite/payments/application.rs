@@ -6,9 +6,8 @@ use serde::{Deserialize, Serialize};
 use tellwire::codec::Bincode;
 use tellwire::entity::{GaveUp, PersistentEntity, Task, TaskId};
 use tellwire::node::{Context, EffectError};
-use tellwire::testkit::simulation::BoxError;
 use tellwire::time::Schedule;
-use tellwire::{Node, Store};
+use tellwire::{BoxError, Node, Store};
 use tokio::time::sleep;
 
 use super::{Turn, workload};

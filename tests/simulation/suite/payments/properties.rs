@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use fastrand::Rng;
+use tellwire::BoxError;
 use tellwire::entity::{AskOnceError, GaveUp};
-use tellwire::testkit::simulation::BoxError;
 use tellwire::testkit::{Faults, Simulation, World};
 use tokio::time::{Instant, sleep};
 

@@ -8,9 +8,8 @@ use serde::{Deserialize, Serialize};
 use tellwire::codec::Bincode;
 use tellwire::entity::{PersistentEntity, Task};
 use tellwire::node::Context;
-use tellwire::testkit::simulation::BoxError;
 use tellwire::time::Schedule;
-use tellwire::{Node, Store};
+use tellwire::{BoxError, Node, Store};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use fastrand::Rng;
+use tellwire::BoxError;
 use tellwire::entity::{EditError, Entities};
 use tellwire::testkit::World;
-use tellwire::testkit::simulation::BoxError;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
