@@ -101,14 +101,16 @@ impl SinkPlan {
             return Ok(Some(CustomSink { sink, wraps_directory: false }));
         }
         let wrapper = wrap.map(|wrap| wrap(Arc::clone(directory)));
-        #[cfg(feature = "testkit")]
+        #[cfg(tellwire_ci)]
         let wrapper = wrapper.or_else(|| identity_for_tests(directory));
         Ok(wrapper.map(|sink| CustomSink { sink, wraps_directory: true }))
     }
 }
 
 /// Lets any test run with a wrapper that changes nothing, which must not change its result.
-#[cfg(feature = "testkit")]
+///
+/// Only `.ci/rustc` sets `tellwire_ci`, so no application reads the variable.
+#[cfg(tellwire_ci)]
 fn identity_for_tests(directory: &Arc<Directory>) -> Option<Arc<dyn RemoteMessageSink>> {
     std::env::var_os("TELLWIRE_TEST_WRAP_SINK")?;
     Some(Arc::<Directory>::clone(directory))
