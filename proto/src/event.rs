@@ -10,11 +10,9 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 pub use self::one_line::OneLine;
+use self::one_line::Words;
 #[doc(hidden)]
-pub use self::one_line::{Words, brief};
-#[doc(hidden)]
-#[expect(deprecated, reason = "the released paths of these items")]
-pub use crate::compat::{CALLED_FROM, CHECKED_AT, cause};
+pub use self::one_line::brief;
 
 use crate::address::{Address, Uid, UniqueAddress};
 use crate::path::ActorPath;
@@ -189,8 +187,11 @@ impl Reason {
         }
     }
 
-    /// Returns the reason to report to a peer. Older nodes cannot decode newer reasons, so a newer
-    /// reason is replaced with the closest older reason.
+    /// Returns the reason to report to a peer.
+    ///
+    /// [`Expired`](Self::Expired) and [`Cancelled`](Self::Cancelled) stay on the actor's node. A
+    /// caller that still waits learns only that the actor was too busy, and may retry.
+    #[doc(hidden)]
     #[must_use]
     pub const fn for_peer(self) -> Self {
         match self {

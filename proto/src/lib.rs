@@ -36,8 +36,6 @@ pub mod address;
 pub mod association;
 pub mod backoff;
 pub mod codec;
-#[doc(hidden)]
-pub mod compat;
 pub mod diagnostic;
 #[cfg(feature = "entities")]
 pub mod entity;
@@ -55,6 +53,8 @@ pub mod membership;
 pub mod pack;
 pub mod path;
 #[doc(hidden)]
+pub mod phrase;
+#[doc(hidden)]
 pub mod roster;
 pub mod secret;
 pub mod settings;
@@ -62,12 +62,3 @@ pub mod trace;
 pub mod wire;
 
 pub use codec::macros::private as __private;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `config`")]
-pub mod knob {
-    pub use crate::config::{
-        Nested, Plain, Read, SettingsGroup as Knobs, Size, Time, TimeOrNever,
-        ValueFormat as Spelling, Written, distance, time_within, unknown,
-    };
-}

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
 
-use super::compat::{self, AdminErrorKind};
+use super::error::AdminError;
 use super::query::{Cursor, Query, QueryRequest, admin_path, describe_json_error};
 use super::recording::Recording;
 use super::report::{
@@ -15,10 +15,9 @@ use super::states::CHANGE_WAIT;
 use crate::address::{Address, AddressError, Endpoint};
 use crate::association::AssociationState;
 use crate::association::control::ASKING;
-use crate::compat::phrase::MAY_BE_TAKEN;
 use crate::diagnostic::Diagnostic;
-use crate::event::{OneLine, Reason};
-use crate::node::{AskError, Node, NodeBuilder, RemoteRef, ResolveError, StartError, TellError};
+use crate::event::Reason;
+use crate::node::{AskError, Node, NodeBuilder, RemoteRef, ResolveError, StartError};
 use crate::transport::LinkError;
 
 /// A client for a node's admin service, which reports on the node and its cluster and accepts
@@ -60,70 +59,6 @@ pub struct Admin {
     target: Option<Address>,
 }
 
-/// The error returned when an admin query or command fails.
-#[derive(Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum AdminError {
-    /// The node's admin service is disabled. To enable the service, the application must call
-    /// [`NodeBuilder::admin`](crate::node::NodeBuilder::admin).
-    #[error(
-        "{node} takes no questions: the admin service is disabled; call `.admin(Peers::Trusted)` \
-         on the node builder to enable it"
-    )]
-    Off {
-        /// The address of the queried node.
-        node: String,
-    },
-    /// The node's admin service does not accept requests from this caller.
-    #[error(
-        "{node} takes no questions from this node: the caller is not allowed by the node's \
-         `.admin(…)` setting. With `Peers::Members`, query through a member; with \
-         `Peers::Trusted`, you can also connect from the node's machine, or use a certificate or \
-         the shared secret; `Peers::Authenticated` requires a certificate or the shared secret; \
-         `Peers::named` requires a certificate with one of the listed names. A node that allows \
-         anonymous clients never sees a client certificate, regardless of `.admin(…)`"
-    )]
-    NotAllowed {
-        /// The address of the queried node.
-        node: String,
-    },
-    /// The node answered with an error.
-    #[error("{node}: {}", OneLine(.why))]
-    Refused {
-        /// The address of the queried node.
-        node: String,
-        /// The node's error message.
-        why: String,
-    },
-    /// The node was unreachable or did not answer.
-    #[error("{node}: {why}")]
-    Ask {
-        /// The address of the queried node.
-        node: String,
-        /// The underlying error.
-        why: AskError,
-    },
-    /// The node did not confirm a command, so the command may or may not have run.
-    #[error("{node}{}{}", MAY_BE_TAKEN, OneLine(.why))]
-    Unknown {
-        /// The address of the node that the command was sent to.
-        node: String,
-        /// The reason why there is no answer.
-        why: String,
-    },
-    /// The response cannot be parsed. The response is from an incompatible version, or not from a
-    /// tellwire admin service.
-    #[error("{node} sent an unexpected response: {}", OneLine(.why))]
-    Unreadable {
-        /// The address of the queried node.
-        node: String,
-        /// The parse error.
-        why: String,
-    },
-}
-
-debug_in_words!(AdminError);
-
 impl Admin {
     /// Creates an admin client for the node at the address `node`. Requests are sent from the local
     /// node `local`, which may be a [client](NodeBuilder::client).
@@ -163,37 +98,21 @@ impl Admin {
     /// # Errors
     /// Returns an [`AdminError`] if the query fails.
     pub async fn node(&self) -> Result<NodeReport, AdminError> {
-        let mut report: NodeReport = self.ask(&Query::Node).await?;
-        if report.diagnostics.is_empty() {
-            report.diagnostics =
-                report.problems.iter().map(|line| compat::from_line(line)).collect();
-        }
-        Ok(report)
+        self.ask(&Query::Node).await
     }
 
-    /// Returns the node's active problems. An older node reports only text, which is returned with
-    /// the code [`Unknown`](crate::diagnostic::Code::Unknown).
+    /// Returns the node's active problems.
     ///
     /// # Errors
     /// Returns an [`AdminError`] if the query fails.
     pub async fn diagnostics(&self) -> Result<Vec<Diagnostic>, AdminError> {
-        match self.ask(&Query::Diagnostics).await {
-            Err(error) if error.kind() == AdminErrorKind::UnknownQuery => {
-                Ok(self.problems().await?.iter().map(|line| compat::from_line(line)).collect())
-            }
-            result => result,
-        }
+        self.ask(&Query::Diagnostics).await
     }
 
     /// Returns the other clusters known to the node, including clusters that are about to merge.
     #[doc(hidden)]
     pub async fn other_clusters(&self) -> Result<Vec<Diagnostic>, AdminError> {
-        match self.ask(&Query::OtherClusters).await {
-            Err(error) if error.kind() == AdminErrorKind::UnknownQuery => {
-                Ok(compat::other_clusters(&self.explain().await?))
-            }
-            result => result,
-        }
+        self.ask(&Query::OtherClusters).await
     }
 
     /// Returns the last link error, if the node is queried directly and no link to the node is up.
@@ -348,7 +267,7 @@ impl Admin {
         kind: &str,
         key: &str,
     ) -> Result<Vec<PendingReport>, AdminError> {
-        // Older nodes know only this query, which is never forwarded to a host.
+        // A node that has the store answers this query itself, even while no host is reachable.
         let query = Query::StoredMessages { kind: kind.to_owned(), key: Some(key.to_owned()) };
         match self.ask(&query).await {
             Err(error @ AdminError::Refused { .. }) => {
@@ -427,26 +346,14 @@ impl Admin {
     /// Tells the node to down `member`. Downing cannot be undone, so first make sure that the
     /// member has stopped.
     ///
-    /// # Errors
-    /// Returns an `AdminError` if the command fails. After [`AdminError::Unknown`], the member may
-    /// have been downed.
-    pub async fn down(&self, member: &Address) -> Result<(), AdminError> {
-        self.ask(&Query::Down { node: member.to_string(), warn: false }).await
-    }
-
-    /// Downs `member` like [`down`](Self::down), and returns warnings about the consequences if the
-    /// member is still running.
-    ///
-    /// The warnings are the same as from
-    /// [`Cluster::down_with_warnings`](crate::node::Cluster::down_with_warnings). A node of an
-    /// earlier version returns no warnings.
+    /// Like [`Cluster::down`](crate::node::Cluster::down), this method returns warnings about the
+    /// consequences if the member is still running.
     ///
     /// # Errors
     /// Returns an `AdminError` if the command fails. After [`AdminError::Unknown`], the member may
     /// have been downed.
-    pub async fn down_with_warnings(&self, member: &Address) -> Result<Vec<String>, AdminError> {
-        let query = Query::Down { node: member.to_string(), warn: true };
-        self.ask(&query).await.map(Option::unwrap_or_default)
+    pub async fn down(&self, member: &Address) -> Result<Vec<String>, AdminError> {
+        self.ask(&Query::Down { node: member.to_string(), warn: true }).await
     }
 
     pub(super) async fn ask<A: DeserializeOwned>(&self, query: &Query) -> Result<A, AdminError> {
@@ -530,8 +437,6 @@ fn to_admin_error(service: &RemoteRef, error: AskError) -> AdminError {
     let node = node_name(service);
     match error {
         AskError::Failed(Reason::UnknownPath | Reason::UnknownManifest) => AdminError::Off { node },
-        // The first release has no admin service.
-        AskError::Tell(TellError::UnknownToPeer { .. }) => AdminError::Off { node },
         AskError::Failed(Reason::NotAccepted) => AdminError::NotAllowed { node },
         AskError::ActorFailed(text) => AdminError::from_reply(node, text),
         AskError::Failed(reason) => {

@@ -1,16 +1,17 @@
 //! Query forwarding: this node queries another member on behalf of a caller that cannot reach the
 //! member.
 
-use super::client::{AdminError, ask_admin};
+use super::client::ask_admin;
+use super::error::AdminError;
 use super::handlers::{
     NODE_STOPPED, WITHHELD, describe_command, log_command, log_command_failure, members,
 };
 use super::history::History;
 use super::query::{Query, admin_path};
 use crate::address::Address;
-use crate::compat::phrase::TAKES_NO_QUESTIONS;
 use crate::membership::{Member, MemberStatus};
 use crate::node::WeakNode;
+use crate::phrase::TAKES_NO_QUESTIONS;
 
 /// Forwards a query to another member, and returns the response unchanged, or an error message.
 ///

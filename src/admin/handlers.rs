@@ -17,7 +17,6 @@ use super::{entities, ignored_keys, join, journals, states, stored_messages};
 use crate::address::Excerpt;
 use crate::address::{Address, UniqueAddress};
 use crate::association::AssociationState;
-use crate::compat::phrase::STAYS_OUT;
 use crate::diagnostic::lines;
 use crate::event::{OneLine, Reason};
 use crate::lane::Lane;
@@ -146,7 +145,7 @@ async fn execute(node: &WeakNode, query: Query, caller: &str) -> Result<String, 
         Query::Down { node, warn } => {
             let address =
                 node.parse().map_err(|error| format!("`{}`: {error}", redact_addresses(&node)))?;
-            let warnings = cluster()?.down_with_warnings(&address).await;
+            let warnings = cluster()?.down(&address).await;
             json_or_error(warnings.map(|warnings| warn.then_some(warnings)))
         }
     }
@@ -476,6 +475,8 @@ const MAX_GROUPS: usize = 1_000;
 const MAX_GROUP_MEMBERS: usize = 100;
 /// The maximum length of a command in the log, in characters.
 const MAX_LOGGED_CHARS: usize = 300;
+/// Describes a node that will not join a cluster again.
+const STAYS_OUT: &str = "it stays out until it is started again";
 /// Stands in the log for an error that only the caller may see.
 pub(super) const WITHHELD: &str = "not logged, because it may quote the state";
 pub(super) const NODE_STOPPED: &str = "the node has stopped";

@@ -17,13 +17,13 @@
 mod buffer;
 mod capture;
 mod client;
-mod compat;
 mod diagnostics;
 #[cfg(feature = "entities")]
 mod entities;
 #[cfg(not(feature = "entities"))]
 #[path = "no_entities.rs"]
 mod entities;
+mod error;
 mod forward;
 mod handlers;
 mod history;
@@ -60,16 +60,13 @@ use tokio::time::{Instant, sleep};
 
 #[doc(hidden)]
 pub use self::client::probe_system;
-pub use self::client::{Admin, AdminError, FindError, find_system};
-pub use self::compat::AdminErrorKind;
-#[doc(hidden)]
-#[expect(deprecated, reason = "re-exported at their released paths for compatibility")]
-pub use self::compat::{cause_of, lacks_entity_key, merge_alike, say_once};
+pub use self::client::{Admin, FindError, find_system};
 #[doc(hidden)]
 #[cfg(feature = "entities")]
 pub use self::entities::entity_at;
 #[doc(hidden)]
-pub use self::recording::Direction as Way;
+pub use self::error::lacks_entity_key;
+pub use self::error::{AdminError, AdminErrorKind};
 pub use self::recording::{Direction, MessageKind, RecordedMessage, Recording, RecordingHead};
 pub use self::report::{
     BusyKeyReport, Counts, DowningReport, EntitiesReport, GroupReport, LinkReport, MemberReport,
@@ -90,10 +87,6 @@ use crate::event::Reason;
 use crate::node::{
     Delivery, Mailbox, Node, NodeBuilder, Peers, Refused, RegisterError, ReplyTo, WeakNode,
 };
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `ParkedReport`")]
-pub type AsideReport = ParkedReport;
 
 impl NodeBuilder {
     /// Enables the admin service, which answers operators' queries and accepts a few commands, such

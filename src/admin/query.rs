@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use super::states::{Operation, StateRequest};
 use crate::address::Address;
-use crate::compat::phrase;
 use crate::event::OneLine;
 use crate::path::{ActorPath, PathError};
+use crate::phrase;
 
 /// A query, addressed either to the receiving node or to another node through the receiving node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,7 +66,7 @@ impl QueryRequest {
 pub(super) enum Query {
     /// The node's identity and its view of the cluster.
     Node,
-    /// The diagnostics as lines of text, the only format that older clients understand.
+    /// The diagnostics as lines of text.
     Problems,
     /// The node's active problems.
     Diagnostics,
@@ -144,8 +144,8 @@ pub(super) enum Query {
     /// Downs a member.
     Down {
         node: String,
-        /// Whether the response should include warnings about the consequences. A client that does
-        /// not set the flag expects no warnings.
+        /// Whether the response should include warnings about the consequences. The released
+        /// `Admin::down` clears the flag, and then accepts only `null`.
         #[serde(default)]
         warn: bool,
     },

@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use super::buffer::Batch;
 use super::report::address_of;
-use crate::hex;
 
 /// The messages that an association has carried since the previous query.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,7 +127,7 @@ impl RecordedMessage {
     pub fn payload(&self) -> Option<Vec<u8>> {
         match (&self.text, &self.hex) {
             (Some(text), _) => Some(text.clone().into_bytes()),
-            (None, Some(hex)) => hex::decode(hex),
+            (None, Some(hex)) => hex::decode(hex).ok(),
             (None, None) => None,
         }
     }

@@ -216,7 +216,7 @@ pub struct EntitiesReport {
     #[serde(skip_serializing_if = "is_zero")]
     pub observed_keys: u64,
     /// The metrics of the kind's reminders and posts. `None` unless the node hosts the kind with a
-    /// store or has found parked messages, and for a node of an earlier version.
+    /// store or has found parked messages.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stored: Option<StoredCounts>,
     /// Up to five entities on the node that have long queues or have recently refused messages,

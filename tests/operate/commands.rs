@@ -88,6 +88,23 @@ async fn flood_of_no_op_commands_does_not_hide_effective_command() {
     assert_eq!(lines, [100, 1, 1]);
 }
 
+/// The released `Admin::down` sends this command, and accepts no other response.
+#[tokio::test(start_paused = true)]
+async fn down_command_that_wants_no_warnings_returns_null() {
+    let net = InProcessNetwork::new();
+    let start = |endpoint| {
+        let builder = Node::builder("Shop").listen(endpoint).seeds(["mem://ada:1"]);
+        builder.transport(net.clone()).admin(Peers::Any).start()
+    };
+    let ada = start("mem://ada:1").await.unwrap();
+    let bob = start("mem://bob:1").await.unwrap();
+    bob.cluster().when_up().await.unwrap();
+    let down = serde_json::json!({ "node": bob.address().to_string(), "warn": false });
+    let command = serde_json::json!({ "question": { "down": down } }).to_string();
+    let service = ada.resolve("/system/admin").unwrap();
+    assert_eq!(service.ask::<String, String>(&command, LONG).await.unwrap(), "null");
+}
+
 #[tokio::test]
 async fn forwarded_command_is_logged_with_its_issuer() {
     let (log, _guard) = Log::start();

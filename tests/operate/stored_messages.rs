@@ -246,11 +246,11 @@ async fn metrics_and_listings_cover_tasks_and_idempotent_asks() {
 }
 
 #[test]
-fn report_of_an_older_node_has_no_counts() {
-    let old = json!({
+fn report_of_a_kind_without_a_store_has_no_counts() {
+    let sent = json!({
         "kind": "cart", "here": 1, "shards": 8, "all_shards": 16, "moving": 0, "waiting": 0
     });
-    let report: EntitiesReport = serde_json::from_value(old.clone()).unwrap();
+    let report: EntitiesReport = serde_json::from_value(sent.clone()).unwrap();
     assert_eq!(report.stored, None);
-    assert_eq!(serde_json::to_value(report).unwrap(), old);
+    assert_eq!(serde_json::to_value(report).unwrap(), sent);
 }

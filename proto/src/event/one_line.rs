@@ -25,8 +25,7 @@ impl<T: fmt::Display> fmt::Display for OneLine<T> {
 }
 
 /// Implements `Display` by calling a closure.
-#[expect(missing_debug_implementations, reason = "closures do not implement `Debug`")]
-pub struct Words<F: Fn(&mut fmt::Formatter<'_>) -> fmt::Result>(pub F);
+pub(super) struct Words<F: Fn(&mut fmt::Formatter<'_>) -> fmt::Result>(pub(super) F);
 
 impl<F: Fn(&mut fmt::Formatter<'_>) -> fmt::Result> fmt::Display for Words<F> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

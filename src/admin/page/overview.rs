@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::address::Address;
-use crate::admin::compat::{AdminErrorKind, from_line, kind_of};
+use crate::admin::error::{AdminErrorKind, kind_of};
 use crate::admin::forward::forward_query;
 use crate::admin::handlers::{self, members, node_report};
 use crate::admin::history::History;
@@ -175,16 +175,9 @@ async fn fetch_view(node: WeakNode, member: Address) -> MemberView {
     let mut view = MemberView { by: member.to_string(), ..MemberView::default() };
     let queries = async {
         view.links = query_member(&node, &member, Query::Links).await?;
-        // A member that runs an older version may not support these queries.
-        view.entities = query_member(&node, &member, Query::Entities).await.unwrap_or_default();
-        view.stores = query_member(&node, &member, Query::Stores).await.unwrap_or_default();
-        view.diagnostics = match query_member(&node, &member, Query::Diagnostics).await {
-            Err(error) if kind_of(&error) == AdminErrorKind::UnknownQuery => {
-                let lines: Vec<String> = query_member(&node, &member, Query::Problems).await?;
-                lines.iter().map(|line| from_line(line)).collect()
-            }
-            answer => answer?,
-        };
+        view.entities = query_member(&node, &member, Query::Entities).await?;
+        view.stores = query_member(&node, &member, Query::Stores).await?;
+        view.diagnostics = query_member(&node, &member, Query::Diagnostics).await?;
         Ok(())
     };
     let timed_out = || Err(format!("no answer within {QUERY_TIMEOUT:?}"));

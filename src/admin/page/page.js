@@ -204,7 +204,7 @@ function showBusiestKeys({ seen }) {
   ]));
 }
 
-// Shows a row for each kind that has used reminders or posts. Older nodes report no such counts.
+// Shows a row for each kind that has used reminders or posts.
 function showStoredMessages({ seen }) {
   const reports = seen.flatMap((member) => member.entities).filter((report) => Object.values(report.stored ?? {}).some(Boolean));
   const kinds = [...new Set(reports.map((report) => report.kind))].sort((left, right) => left.localeCompare(right));

@@ -121,7 +121,7 @@ impl Admin {
     /// the outcomes of its requests.
     ///
     /// # Errors
-    /// Returns an [`AdminError`] if the command fails, or if the host runs an earlier release.
+    /// Returns an [`AdminError`] if the command fails.
     pub async fn erase_state(
         &self,
         kind: &str,

@@ -17,13 +17,13 @@ use crate::admin::handlers::{NODE_STOPPED, json};
 use crate::admin::primitive_json::encode_primitive;
 use crate::admin::stored_messages::{self, NO_RESPONSE, STORE_TIMEOUT};
 use crate::codec::format::UnknownKeys;
-use crate::compat::phrase::MAY_BE_TAKEN;
+use crate::format;
 use crate::node::{Encoded, WeakNode};
+use crate::phrase::MAY_BE_TAKEN;
 use crate::service::entity::metrics::check_key;
 pub(super) use crate::service::entity::states::other_host;
 use crate::service::entity::states::{Action, Inspector, PageOptions, Row, Shown};
 use crate::service::entity::{Cursor, EditError, Query, ReadError};
-use crate::{format, hex};
 
 /// This node, as a host of the requested kind.
 struct Host {

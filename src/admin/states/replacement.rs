@@ -7,7 +7,6 @@ use crate::admin::ignored_keys;
 use crate::admin::primitive_json::encode_primitive;
 use crate::admin::query::describe_json_error;
 use crate::codec::format::{JsonProblem, UnknownKeys, json_form};
-use crate::hex;
 use crate::node::Encoded;
 use crate::service::entity::states::{Inspector, Payload};
 
@@ -122,5 +121,5 @@ impl Replacement<'_> {
 }
 
 fn decode(digits: &str) -> Result<Vec<u8>, &'static str> {
-    hex::decode(digits).ok_or("the new state must be pairs of hexadecimal digits")
+    hex::decode(digits).map_err(|_| "the new state must be pairs of hexadecimal digits")
 }

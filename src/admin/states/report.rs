@@ -148,8 +148,8 @@ pub enum StateText {
     Json(String),
     /// The bytes of the type's preferred codec, as hexadecimal digits.
     Hex(String),
-    /// A new state as bytes in a given format, which the host converts like a stored state. Hosts
-    /// of earlier releases refuse it, and no response contains it.
+    /// A new state as bytes in a given format, which the host converts like a stored state. No
+    /// response contains it.
     Labeled {
         /// The [`hex_format`](StateReport::hex_format) of the bytes, or `None` for the format of
         /// the host's own type.

@@ -1,13 +1,76 @@
-//! Backward compatibility for admin replies: the only code that depends on their wording.
+//! The errors of admin queries, and their categories.
 //!
-//! A node reports errors as text, and nodes of released versions also report their problems as
-//! text. The identifying [phrases](phrase) are therefore part of the protocol.
+//! A node reports a failed query as text, also if it has only forwarded the query. The category of
+//! such an error follows from its [phrase], which is part of the protocol.
 
-use super::AdminError;
 use crate::address::Address;
-use crate::compat::phrase;
-use crate::diagnostic::{Code, Diagnostic, Subject};
+use crate::event::OneLine;
 use crate::node::AskError;
+use crate::phrase;
+
+/// The error returned when an admin query or command fails.
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum AdminError {
+    /// The node's admin service is disabled. To enable the service, the application must call
+    /// [`NodeBuilder::admin`](crate::node::NodeBuilder::admin).
+    #[error(
+        "{node} takes no questions: the admin service is disabled; call `.admin(Peers::Trusted)` \
+         on the node builder to enable it"
+    )]
+    Off {
+        /// The address of the queried node.
+        node: String,
+    },
+    /// The node's admin service does not accept requests from this caller.
+    #[error(
+        "{node} takes no questions from this node: the caller is not allowed by the node's \
+         `.admin(…)` setting. With `Peers::Members`, query through a member; with \
+         `Peers::Trusted`, you can also connect from the node's machine, or use a certificate or \
+         the shared secret; `Peers::Authenticated` requires a certificate or the shared secret; \
+         `Peers::named` requires a certificate with one of the listed names. A node that allows \
+         anonymous clients never sees a client certificate, regardless of `.admin(…)`"
+    )]
+    NotAllowed {
+        /// The address of the queried node.
+        node: String,
+    },
+    /// The node answered with an error.
+    #[error("{node}: {}", OneLine(.why))]
+    Refused {
+        /// The address of the queried node.
+        node: String,
+        /// The node's error message.
+        why: String,
+    },
+    /// The node was unreachable or did not answer.
+    #[error("{node}: {why}")]
+    Ask {
+        /// The address of the queried node.
+        node: String,
+        /// The underlying error.
+        why: AskError,
+    },
+    /// The node did not confirm a command, so the command may or may not have run.
+    #[error("{node}{}{}", phrase::MAY_BE_TAKEN, OneLine(.why))]
+    Unknown {
+        /// The address of the node that the command was sent to.
+        node: String,
+        /// The reason why there is no answer.
+        why: String,
+    },
+    /// The response cannot be parsed. The response is from an incompatible version, or not from a
+    /// tellwire admin service.
+    #[error("{node} sent an unexpected response: {}", OneLine(.why))]
+    Unreadable {
+        /// The address of the queried node.
+        node: String,
+        /// The parse error.
+        why: String,
+    },
+}
+
+debug_in_words!(AdminError);
 
 /// The category of an [`AdminError`], whether the query went to the node directly or through
 /// another member.
@@ -86,59 +149,10 @@ pub(super) fn kind_of(text: &str) -> AdminErrorKind {
     }
 }
 
-/// Converts a problem line from an older node to a diagnostic, which displays the line unchanged.
-pub(super) fn from_line(line: &str) -> Diagnostic {
-    let code = if line.contains(phrase::STAYS_OUT) {
-        Code::NodeStaysOut
-    } else if line.contains(phrase::MAY_BE_REMOVED) {
-        Code::NodePaused
-    } else if line.ends_with(phrase::KEPT_APART) {
-        Code::ClusterKeptApart
-    } else if line.contains(phrase::OTHER_CLUSTER) {
-        Code::ClusterSeparate
-    } else {
-        Code::Unknown
-    };
-    let cause = line.contains(phrase::FORMS_NO_CLUSTER).then_some(Code::ClusterFormationBlocked);
-    let diagnostic = Diagnostic::new(code, Subject::cluster(), line).caused_by(cause);
-    let first = line.split([' ', ',', '#']).next().unwrap_or_default();
-    match first.trim_end_matches(':').parse() {
-        Ok(node) => diagnostic.on_node(&node),
-        Err(_) => diagnostic,
-    }
-}
-
-/// Finds the other clusters in the explanation of an older node.
-pub(super) fn other_clusters(explanation: &str) -> Vec<Diagnostic> {
-    let lines = explanation.lines().filter(|line| line.contains(phrase::OTHER_CLUSTER));
-    lines.map(from_line).collect()
-}
-
 /// Returns whether an entity kind has rejected a message because the message has no key.
 #[must_use]
 pub fn lacks_entity_key(error: &str) -> bool {
     error.ends_with(phrase::NO_ENTITY_KEY)
-}
-
-/// Removes from `new` the lines already present in `said`.
-#[deprecated(note = "use `diagnostic::deduplicate`")]
-pub fn say_once(said: &mut [&mut Vec<String>], new: &mut Vec<String>) {
-    new.retain(|line| !said.iter().any(|lines| lines.contains(line)));
-}
-
-/// Removes the lines that repeat a line of an earlier list.
-#[deprecated(note = "use `diagnostic::group`")]
-pub fn merge_alike(all: &mut [&mut Vec<String>]) {
-    let mut seen = std::collections::HashSet::new();
-    for lines in all.iter_mut() {
-        lines.retain(|line| seen.insert(line.clone()));
-    }
-}
-
-/// Returns a line without the details in parentheses.
-#[deprecated(note = "use `Diagnostic::code`")]
-pub fn cause_of(problem: &str) -> &str {
-    problem.split_once(" (").map_or(problem, |(cause, _)| cause)
 }
 
 #[cfg(test)]
@@ -148,30 +162,6 @@ mod tests {
     use crate::membership::machine::JoinError;
 
     const NODE: &str = "tcp://Shop@10.0.0.1:2551";
-
-    /// Released versions of the command-line tool contain these literals, so the phrases must never
-    /// change.
-    #[test]
-    fn phrases_are_those_of_the_released_versions() {
-        let pinned = [
-            (phrase::TAKES_NO_QUESTIONS, "takes no questions"),
-            (phrase::MAY_BE_TAKEN, ": the order may have been taken; look at `tellwire members`: "),
-            (phrase::NOT_REACHED, "the peer was not reached: "),
-            (phrase::NODE_STOPPED, "node stopped"),
-            (phrase::UNKNOWN_QUERY, "does not know this question"),
-            (phrase::REPEATED_JOIN, "through these seeds already"),
-            (phrase::NO_ENTITY_KEY, "does not say for which key it is"),
-            (phrase::STAYS_OUT, "it stays out until it is started again"),
-            (phrase::MAY_BE_REMOVED, "may have been removed meanwhile"),
-            (phrase::FORMS_NO_CLUSTER, "forms no cluster"),
-            (phrase::OTHER_CLUSTER, "belongs to another cluster"),
-            (phrase::ABOUT_TO_MERGE, "the two are about to become one"),
-            (phrase::KEPT_APART, "`Islands::KeepApart`"),
-        ];
-        for (phrase, released) in pinned {
-            assert_eq!(phrase, released);
-        }
-    }
 
     #[test]
     fn error_keeps_its_kind_when_a_member_forwards_it() {
@@ -195,13 +185,5 @@ mod tests {
             let forwarded = AdminError::from_reply("tcp://Shop@b:1".to_owned(), error.to_string());
             assert_eq!((error.kind(), forwarded.kind()), (kind, kind), "{error}");
         }
-    }
-
-    #[test]
-    fn line_of_an_older_node_is_kept_and_attributed_to_its_node() {
-        let line = format!("{NODE} is in no cluster yet: this node forms no cluster: no lease");
-        let diagnostic = from_line(&line);
-        assert!(diagnostic.is_about(NODE) && diagnostic.to_string() == line, "{diagnostic:?}");
-        assert_eq!(diagnostic.cause, Some(Code::ClusterFormationBlocked));
     }
 }
