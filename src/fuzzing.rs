@@ -25,20 +25,9 @@ pub fn read(raw: RawFrame<'_>) -> Result<(), impl Error + use<>> {
         ClusterFrame::Hello(_, body) => check_round_trip(&decode_pdu::<Hello>(body)?)?,
         ClusterFrame::Control(pdu) => check_round_trip(&pdu)?,
         ClusterFrame::Proof(pdu) => check_round_trip(&pdu)?,
-        ClusterFrame::Gossip(_)
-        | ClusterFrame::Tell(..)
-        | ClusterFrame::Reply(..)
-        | ClusterFrame::Define(_)
-        | ClusterFrame::Chunk(..)
-        | ClusterFrame::Failure(_)
-        | ClusterFrame::Last(_)
-        | ClusterFrame::Bulk(_)
-        | ClusterFrame::Packs
-        | ClusterFrame::Unknown => {}
-        #[cfg(not(feature = "lz4"))]
-        ClusterFrame::Packed(_) => {}
         #[cfg(feature = "lz4")]
         ClusterFrame::Packed(body) => drop(crate::pack::unpack(body)?),
+        _ => {}
     }
     Ok::<_, FrameFault>(())
 }

@@ -41,9 +41,9 @@
 //! waits for a reply. Delivery is at most once; use a journal for at-least-once delivery.
 //!
 //! Two nodes share one connection, on which each tell, reply and gossip message is a
-//! `ClusterFrame`. The receiving node passes each tell to a [`node::RemoteMessageSink`], which by
-//! default is the [`node::Directory`]. The directory decodes the message, and queues it for the
-//! actor at its path.
+//! [`ClusterFrame`]. The receiving node passes each tell to a [`RemoteMessageSink`], which by
+//! default is the [`node::Directory`]. The directory decodes the message with the node's
+//! [`CodecRegistry`], and queues the message for the actor at its path.
 //!
 //! The manual is in the `docs` directory of this package. Start with `docs/quickstart.md`.
 //!
@@ -60,8 +60,8 @@
 //! | Stream a reply, or notice a cancellation | [`stream`], [`node::Context::cancelled`] |
 //! | Join or leave a cluster, list members | [`node::NodeBuilder::seeds`], [`node::cluster`] |
 //! | Form a cluster through the Kubernetes API | `kubernetes` |
-//! | Register message types and codecs | [`remote_messages!`], [`codec`] |
-//! | Use existing actors | `adapter` for kameo, ractor, actix and tower; [`node::Mailbox`], [`node::RemoteMessageSink`] |
+//! | Register message types and codecs | [`remote_messages!`], [`CodecRegistry`], [`codec`] |
+//! | Use existing actors | `adapter` for kameo, ractor, actix and tower; [`node::Mailbox`], [`RemoteMessageSink`] |
 //! | Balance load across actors, or publish and subscribe | [`Node::group`], [`group`] |
 //! | Run one instance of an actor per cluster | [`Node::singleton`], [`singleton`] |
 //! | Shard actors by key and persist their state | `entity::PersistentEntity`, `Node::serve_entities` |
@@ -75,7 +75,7 @@
 //! | Inspect a running node | `admin`; `docs/operations/monitoring.md` |
 //! | Address nodes and actors | [`Address`], [`ActorPath`] |
 //! | Implement a transport | [`transport`] |
-//! | Read the wire format | [`wire`] |
+//! | Read the wire format | [`wire`], [`ClusterFrame`] |
 //! | Choose or implement a downing strategy | [`membership`], [`membership::downing`] |
 //!
 //! # Cargo features
@@ -136,15 +136,14 @@ macro_rules! debug_by {
 pub mod adapter;
 #[cfg(feature = "admin")]
 pub mod admin;
-mod deprecated;
+#[doc(hidden)]
+pub mod bindings;
 mod deterministic;
 mod files;
 mod format;
 #[cfg(feature = "testkit")]
 #[doc(hidden)]
 pub mod fuzzing;
-#[cfg(any(feature = "admin", feature = "entities", feature = "postgres"))]
-mod hex;
 #[cfg(feature = "kubernetes")]
 pub mod kubernetes;
 pub mod lease;
@@ -152,11 +151,7 @@ mod logging;
 pub mod node;
 pub mod prelude;
 pub mod seeds;
-// The paths under `service` remain valid, but the documentation shows only the short paths.
-#[cfg(doc)]
 mod service;
-#[cfg(not(doc))]
-pub mod service;
 #[cfg(any(feature = "entities", feature = "store"))]
 mod store;
 #[cfg(feature = "testkit")]
@@ -174,13 +169,14 @@ pub use tellwire_proto::{
     address, codec, diagnostic, event, lane, membership, path, settings, wire,
 };
 use tellwire_proto::{
-    association, backoff, compat, config, frame, hash, link_error, roster, secret, trace,
+    association, backoff, config, hash, link_error, phrase, roster, secret, trace,
 };
 
 pub use address::{Address, Endpoint, Uid, UniqueAddress};
 pub use association::AssociationState;
-pub use codec::RemoteMessage;
-pub use node::{Node, NodeBuilder, RemoteRef};
+pub use codec::{CodecRegistry, RemoteMessage};
+pub use frame::ClusterFrame;
+pub use node::{Node, NodeBuilder, RemoteMessageSink, RemoteRef};
 pub use path::ActorPath;
 pub use secret::SharedSecret;
 #[cfg(feature = "store")]
@@ -196,6 +192,27 @@ pub use settings::Settings;
 pub use store::{Store, StoreError};
 #[cfg(feature = "derive")]
 pub use tellwire_derive::RemoteMessage;
+
+/// Parsed frames, for tools that read the traffic between nodes.
+///
+/// The module [`wire`] splits a stream into raw frames, and defines the headers of messages.
+///
+/// # Examples
+///
+/// ```
+/// use tellwire::ClusterFrame;
+/// use tellwire::wire::{FrameKind, RawFrame};
+///
+/// let frame = ClusterFrame::parse(RawFrame { kind: FrameKind::GOSSIP, body: b"news" })?;
+/// assert!(matches!(frame, ClusterFrame::Gossip(b"news")));
+/// # Ok::<(), tellwire::frame::FrameFault>(())
+/// ```
+pub mod frame {
+    pub use tellwire_proto::association::control::ControlPdu;
+    pub(crate) use tellwire_proto::frame::*;
+    pub use tellwire_proto::frame::{ClusterFrame, Describe, FrameFault};
+    pub use tellwire_proto::secret::ProofPdu;
+}
 
 /// The attribute for implementations of [`Transport`](transport::Transport),
 /// [`Listener`](transport::Listener), [`Seeds`](seeds::Seeds) and [`Lease`](lease::Lease).

@@ -63,7 +63,7 @@ pub use self::load_shedder::LoadShedder;
 pub use self::mailbox::access::Peers;
 pub use self::mailbox::bounded::{Inbox, MailboxSender, bounded};
 pub use self::mailbox::directory::{Directory, RegisterError};
-pub use self::mailbox::received::Received;
+pub(crate) use self::mailbox::received::Received;
 pub use self::mailbox::sink::{DeliverError, GossipSink, InboundTell, RemoteMessageSink};
 pub use self::mailbox::{Delivery, Envelope, Mailbox, Refused, Room, WhenFull};
 pub use self::observers::{DeadLetterStream, EventStream, Observed, RoundTrips};
@@ -73,17 +73,10 @@ pub use self::remote_ref::RemoteRef;
 pub use self::shutdown::ShutdownReport;
 pub use self::stateful::StatefulFn;
 pub use self::stats::{AssociationSnapshot, Stats};
-#[doc(hidden)]
-pub use self::typed_ref::Handles as Takes;
 pub use self::typed_ref::{Handles, TypedRef};
 pub use self::untyped::Encoded;
 #[cfg(feature = "otel")]
 pub use crate::trace::TraceParent;
-
-#[cfg(feature = "entities")]
-#[doc(hidden)]
-#[deprecated(note = "renamed to `EntityId`")]
-pub type Entity = EntityId;
 
 #[cfg(feature = "admin")]
 pub(crate) use self::inbound::{MAX_FRAME_OVERHEAD, reassembly::Reassembly};
@@ -643,10 +636,7 @@ impl Registration {
     }
 
     /// Adds a mailbox that receives messages with any of `wire_names` in encoded form.
-    ///
-    /// Use this method for actors that do their own decoding. Names that have no Rust type in this
-    /// program must also be added to the node's registry with [`CodecRegistry::with_names`].
-    pub fn accept_encoded<N, B>(
+    pub(crate) fn accept_encoded<N, B>(
         mut self,
         wire_names: impl IntoIterator<Item = N>,
         mailbox: B,

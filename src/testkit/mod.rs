@@ -72,7 +72,7 @@
 //! | Start processes, wait for their output and stop them | [`processes`] |
 //! | Set, step or drift a node's wall clock | [`Network::clock`], [`TestClock`] |
 //! | Share leases among the nodes of a test | [`Leases`] |
-//! | Run a PostgreSQL server for shared [stores](crate::service::journal::Store) | `Postgres`, on Unix |
+//! | Run a PostgreSQL server for shared [stores](crate::Store) | `Postgres`, on Unix |
 //! | Disconnect individual nodes from their entity database, in virtual time | `SimulatedDatabase` |
 //! | Replace an actor with a test probe | [`Probe`] |
 //! | Assert on membership, reachability and leadership | [`Members`] |

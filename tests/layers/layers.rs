@@ -25,11 +25,11 @@ use std::path::{Path, PathBuf};
 const LAYERS: &[(&str, u8)] = &[
     ("address", 0),
     ("backoff", 0),
-    ("compat", 0),
     ("deterministic", 0),
     ("diagnostic", 0),
     ("files", 0),
     ("path", 0),
+    ("phrase", 0),
     ("hash", 0),
     ("config", 0),
     ("lane", 0),
@@ -49,7 +49,6 @@ const LAYERS: &[(&str, u8)] = &[
     ("entity", 2),
     ("sharding", 2),
     ("format", 2),
-    ("hex", 0),
     ("frame", 3),
     ("transport", 3),
     ("lease", 3),
@@ -62,7 +61,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("kubernetes", 6),
     ("testkit", 6),
     ("fuzzing", 6),
-    ("deprecated", 7),
+    ("bindings", 6),
     ("bin", 7),
 ];
 

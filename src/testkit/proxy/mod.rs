@@ -314,5 +314,5 @@ async fn accept(listener: TcpListener, shared: Arc<ProxyState>, shutdown: Cancel
 debug_by!(ProxyHandle, |handle| address: handle.address, rules: *handle.shared.rules.borrow());
 
 /// The maximum number of concurrent links per proxy. Further links are reset.
-pub const MAX_LINKS: usize = 1_024;
+const MAX_LINKS: usize = 1_024;
 const ACCEPT_BACKOFF: std::time::Duration = std::time::Duration::from_millis(5);

@@ -7,9 +7,13 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tellwire::codec::Bincode;
-use tellwire::node::Context;
+use tellwire::frame::ControlPdu;
+use tellwire::node::{Context, DeliverError, InboundTell};
 use tellwire::seeds::{Seeds, SeedsError};
-use tellwire::{Address, Node, RemoteMessage, async_trait};
+use tellwire::wire::{FrameKind, RawFrame};
+use tellwire::{
+    Address, ClusterFrame, CodecRegistry, Node, RemoteMessage, RemoteMessageSink, async_trait,
+};
 
 #[derive(Serialize, Deserialize)]
 struct Greet {
@@ -43,9 +47,22 @@ impl Seeds for OneSeed {
     }
 }
 
+struct PassOn<S>(S);
+
+impl<S: RemoteMessageSink> RemoteMessageSink for PassOn<S> {
+    fn deliver(&self, tell: InboundTell<'_>) -> Result<(), DeliverError> {
+        self.0.deliver(tell)
+    }
+}
+
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let ada = Node::builder("Hello").listen("tcp://127.0.0.1:0").start().await?;
+    let registry = CodecRegistry::from_tables(&[HELLO])?;
+    assert!(registry.find("bincode:hello.v1.Greet").is_some());
+    let frame = ClusterFrame::parse(RawFrame { kind: FrameKind::CONTROL, body: &[6] })?;
+    assert!(matches!(frame, ClusterFrame::Control(ControlPdu::Goodbye)));
+
+    let ada = Node::builder("Hello").listen("tcp://127.0.0.1:0").wrap_sink(PassOn).start().await?;
     ada.spawn("/user/greeter", async |greet: Greet, cx: &mut Context| {
         cx.reply(&Greeting { text: format!("hello {}", greet.name) })
     })?;
