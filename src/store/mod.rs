@@ -46,6 +46,8 @@ pub(crate) mod simulated;
 pub(crate) mod top_up;
 pub(crate) mod transfer;
 mod upkeep;
+#[cfg(feature = "store")]
+pub(crate) mod url;
 
 #[cfg(feature = "admin")]
 use std::collections::BTreeSet;
