@@ -8,7 +8,8 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
-use tellwire::node::{Delivery, LoadShedder, Mailbox, Received, Refused, Room};
+use tellwire::bindings::Received;
+use tellwire::node::{Delivery, LoadShedder, Mailbox, Refused, Room};
 use tokio::sync::Notify;
 
 use crate::letter::{Letter, Shedder};

@@ -2,7 +2,7 @@
 
 use parking_lot::Mutex;
 use pyo3::prelude::*;
-use tellwire::entity::EncodedState;
+use tellwire::bindings::EncodedState;
 use tellwire::node::Encoded;
 use tokio::sync::{mpsc, oneshot};
 

@@ -4,7 +4,8 @@ use std::time::{Duration, SystemTime};
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use tellwire::entity::{self, EncodedRequest, TaskId};
+use tellwire::bindings::{ContextExt, EncodedRequest, PublishExt};
+use tellwire::entity::{self, TaskId};
 use tellwire::node::{Context, Encoded};
 use tellwire::{BoxError, time};
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 use tellwire::address::Address;
+use tellwire::bindings::EntityRefExt;
 use tellwire::entity::EntityRef;
 use tellwire::node::Encoded;
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use pyo3::prelude::*;
+use tellwire::bindings::GroupExt;
 use tellwire::group::{self, GroupChange};
 use tellwire::path::ActorPath;
 use tokio::sync::Mutex;

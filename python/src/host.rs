@@ -3,11 +3,13 @@
 use std::time::{Duration, SystemTime};
 
 use pyo3::prelude::*;
-use tellwire::entity::{
-    EncodedEntity, EncodedState, Entities, EntitiesBuilder, MessageOrigin, PendingMessage,
+use tellwire::bindings::{
+    ContextExt, EncodedEntity, EncodedState, EntitiesBuilderExt, Received, entities_encoded,
+    tasks_encoded,
 };
+use tellwire::entity::{Entities, EntitiesBuilder, MessageOrigin, PendingMessage};
 use tellwire::membership::Phase;
-use tellwire::node::{Actor, Context, Encoded, Received};
+use tellwire::node::{Actor, Context, Encoded};
 
 use crate::actor::Sender;
 use crate::conversion::{Conversions, Converter};
@@ -79,11 +81,11 @@ pub(crate) fn start_kind(
     let (index_names, expects_limit) = (options.index_names.clone(), options.expects_limit);
     let bridge = Bridge { mailbox, converter, state_names, index_names, expects_limit };
     let entities = if options.state_names.is_empty() {
-        start(node.tasks_encoded(&options.name, wire_names, bridge), options)?
+        start(tasks_encoded(node, &options.name, wire_names, bridge), options)?
     } else {
         // Python creates the defaults of a new entity, which may be random.
         let initial = Encoded { wire_name: String::new(), payload: Vec::new() };
-        start(node.entities_encoded(&options.name, initial, wire_names, bridge), options)?
+        start(entities_encoded(node, &options.name, initial, wire_names, bridge), options)?
     };
     // Entities run only in a cluster. A node without seeds would form its own cluster anyway, as
     // soon as another node joined it.

@@ -8,9 +8,10 @@ use std::task::{Context, Waker};
 
 use parking_lot::{Mutex, MutexGuard};
 use pyo3::prelude::*;
+use tellwire::bindings::{EncodedStreamSender, Received, ReplyToExt, reply_stream_encoded};
 use tellwire::event::Reason;
-use tellwire::node::{Delivery, LoadShedder, Received, ReplyTo};
-use tellwire::stream::{EncodedStreamSender, StreamSendError};
+use tellwire::node::{Delivery, LoadShedder, ReplyTo};
+use tellwire::stream::StreamSendError;
 
 use crate::failure::Failure;
 use crate::node::Node;
@@ -273,7 +274,7 @@ impl Letter {
         let mut state = self.lock()?;
         let is_ask = state.reply().is_some_and(|reply| !reply.is_journal_delivery());
         let Some(reply) = is_ask.then(|| state.take_reply()).flatten() else { return Ok(false) };
-        let opened = node.reply_stream_encoded(reply).map(|stream| state.stream = Some(stream));
+        let opened = reply_stream_encoded(node, reply).map(|stream| state.stream = Some(stream));
         drop(state);
         opened.map_err(|error| Failure::new("TellError", error))?;
         Ok(true)

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 use tellwire::Endpoint;
+use tellwire::bindings::RegistrationExt;
 use tellwire::codec::{CodecRegistry, MADE_IN_JSON};
 use tellwire::node::{NodeBuilder, Peers};
 use tellwire::settings::Preset;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
+use tellwire::bindings::find_encoded;
 use tellwire::entity::{Cursor, Found, Query, StateStream};
 use tellwire::node::Encoded;
 use tokio::sync::Mutex;
@@ -72,7 +73,7 @@ pub(crate) async fn find(
     accepted: Vec<String>,
     wait: Duration,
 ) -> Outcome {
-    let page = node.find_encoded(&kind, query, accepted, wait).await?;
+    let page = find_encoded(&node, &kind, query, accepted, wait).await?;
     Ok(Success::Value(Box::new(move |py| {
         let mut states = Vec::new();
         let mut errors = Vec::new();

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
-use tellwire::entity::{EncodedRows, EntityRef, Row, RowId, RowPage, Span};
+use tellwire::bindings::{EncodedRows, EntityRefExt};
+use tellwire::entity::{EntityRef, Row, RowId, RowPage, Span};
 use tellwire::node::{EffectError, Encoded};
 
 use crate::failure::Failure;

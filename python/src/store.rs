@@ -5,9 +5,10 @@ use std::path::PathBuf;
 use std::sync::mpsc::{SyncSender, sync_channel};
 
 use pyo3::prelude::*;
+use tellwire::bindings::{StoreExt, Verdict, VerifyBuilderExt};
 use tellwire::codec::CodecRegistry;
 use tellwire::database::{Location, Resolved};
-use tellwire::entity::{StoredRole, Verdict, VerifyError, VerifyFault, VerifyReport};
+use tellwire::entity::{StoredRole, VerifyError, VerifyFault, VerifyReport};
 use tellwire::journal;
 use tellwire::node::Encoded;
 

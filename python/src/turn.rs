@@ -9,8 +9,9 @@ use std::time::{Duration, SystemTime};
 use parking_lot::Mutex;
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
-use tellwire::entity::{EncodedRows, GaveUp, LeaseGate, StoredMessage, TaskIds};
-use tellwire::node::{Context, Delivery, EffectError, Encoded, Envelope, Received};
+use tellwire::bindings::{ContextExt, EncodedRows, LeaseGate, Received, TaskIds, untimed};
+use tellwire::entity::{GaveUp, StoredMessage};
+use tellwire::node::{Context, Delivery, EffectError, Encoded, Envelope};
 use tokio::sync::{oneshot, watch};
 
 use crate::actor::Sender;
@@ -136,7 +137,7 @@ pub(crate) async fn run_turn(
     mailbox.push(letter);
     // A stored message must not use up its attempts while other handlers occupy all threads.
     if cx.stored().is_some() {
-        drop(cx.untimed(begun).await);
+        drop(untimed(begun).await);
     }
     let result = result.await;
     guard.letter = None;

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
 use tellwire::Store;
+use tellwire::bindings::ReplyToExt;
 use tellwire::diagnostic::Code;
 use tellwire::group::RouteAskError;
 use tellwire::node::{AskError, Context, ReplyError, TellError};

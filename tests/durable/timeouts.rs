@@ -5,8 +5,8 @@
 use std::future::pending;
 use std::time::Duration;
 
-use tellwire::entity::{EncodedEntity, EncodedState};
-use tellwire::node::{Actor, Encoded, Received};
+use tellwire::bindings::{EncodedEntity, EncodedState, Received, entities_encoded, untimed};
+use tellwire::node::{Actor, Encoded};
 use tellwire::prelude::*;
 
 use crate::common::log::Log;
@@ -34,7 +34,7 @@ async fn timeout_ends_a_busy_handler_of_any_message() {
 async fn timeout_starts_after_an_untimed_wait_and_replaces_a_staged_reply() {
     let work = async |_: &mut u64, millis: u64, cx: &mut Context| {
         cx.reply(&()).unwrap();
-        cx.untimed(tokio::time::sleep(10 * TIMEOUT)).await;
+        untimed(tokio::time::sleep(10 * TIMEOUT)).await;
         tokio::time::sleep(Duration::from_millis(millis)).await;
     };
     let node = single_node().await;
@@ -103,7 +103,7 @@ async fn timeout_ends_the_conversion_of_a_replacement() {
     let node = single_node().await;
     let wire_name = format!("bincode:{}", u64::MANIFEST);
     let initial = Encoded { wire_name: wire_name.clone(), payload: vec![0] };
-    let kind = node.entities_encoded("untyped", initial, vec![wire_name], Untyped);
+    let kind = entities_encoded(&node, "untyped", initial, vec![wire_name], Untyped);
     let kind = kind.shards(16).persist_in(&Store::in_memory()).turn_timeout(TIMEOUT);
     let error = kind.start().unwrap().replace(KEY, &7_u64, WAIT).await.unwrap_err().to_string();
     assert!(error.contains("conversion") && error.contains(KEY), "{error}");

@@ -4,12 +4,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
+use tellwire::bindings::{GroupExt, Received, RegistrationExt, ReplyToExt};
 use tellwire::codec::CodecRegistry;
 use tellwire::event::Reason;
 use tellwire::group::RouteAskError;
-use tellwire::node::{
-    AskError, Context, Delivery, Encoded, Mailbox, Received, Refused, TellError, bounded,
-};
+use tellwire::node::{AskError, Context, Delivery, Encoded, Mailbox, Refused, TellError, bounded};
 use tellwire::{Node, RemoteRef};
 
 use crate::common::{

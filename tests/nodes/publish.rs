@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tellwire::bindings::GroupExt;
 use tellwire::event::Reason;
 use tellwire::group::{Group, PublishError, Published, SubscribeError, Subscription};
 use tellwire::node::{Context, NodeBuilder, Peers, TellError};

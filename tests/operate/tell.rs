@@ -2,8 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 use tellwire::Node;
+use tellwire::bindings::{Received, RegistrationExt};
 use tellwire::event::Reason;
-use tellwire::node::{Context, Received, bounded};
+use tellwire::node::{Context, bounded};
 use tellwire_json::Json;
 
 use crate::Shop;

@@ -4,9 +4,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tellwire::bindings::{
+    ContextExt, EncodedEntity, EncodedRequest, EncodedState, EntityRefExt, Received, ReplyToExt,
+    entities_encoded, find_encoded, tasks_encoded,
+};
 use tellwire::codec::{Bincode, Codec};
-use tellwire::entity::{EncodedEntity, EncodedRequest, EncodedState, Query, ReadError};
-use tellwire::node::{Encoded, Received};
+use tellwire::entity::{Query, ReadError};
+use tellwire::node::Encoded;
 use tellwire::prelude::*;
 use tellwire::testkit::{Simulation, World};
 use tokio::time::sleep;
@@ -39,9 +43,7 @@ fn each_ask_eventually_has_one_task_one_outcome_and_an_exact_index_entry() {
         world.settle().await;
         assert_eq!(world.shared::<Tokens>().lock().len() as u64, 2 * ACCOUNTS);
         let page = loop {
-            match world
-                .client()
-                .find_encoded("account", Query::index("total"), accepted(), WAIT)
+            match find_encoded(world.client(), "account", Query::index("total"), accepted(), WAIT)
                 .await
             {
                 Err(ReadError::IndexBuilding(_)) => sleep(Duration::from_secs(1)).await,
@@ -57,9 +59,9 @@ fn each_ask_eventually_has_one_task_one_outcome_and_an_exact_index_entry() {
 fn start(node: &Node, store: &Store, world: &World) -> Result<(), BoxError> {
     // The first process lacks the index, so the other hosts have to convert the states it writes.
     let is_indexed = std::mem::replace(&mut *world.shared::<Mutex<bool>>().lock(), true);
-    let accounts = node.entities_encoded("account", encode(0), accepted(), Account { is_indexed });
+    let accounts = entities_encoded(node, "account", encode(0), accepted(), Account { is_indexed });
     accounts.shards(16).persist_in(store).readable().start()?;
-    node.tasks_encoded("double", accepted(), Double(world.shared()))
+    tasks_encoded(node, "double", accepted(), Double(world.shared()))
         .shards(16)
         .persist_in(store)
         .start()?;

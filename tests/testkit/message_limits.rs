@@ -177,9 +177,10 @@ async fn shards_are_assigned_and_handed_off_with_their_states() {
 
 #[cfg(feature = "entities")]
 mod oversized_states {
+    use tellwire::bindings::{EncodedEntity, Received, entities_encoded};
     use tellwire::codec::RemoteMessage;
-    use tellwire::entity::{EncodedEntity, Entities};
-    use tellwire::node::{Encoded, Received};
+    use tellwire::entity::Entities;
+    use tellwire::node::Encoded;
 
     use super::*;
 
@@ -236,7 +237,7 @@ mod oversized_states {
         assert_stay_and_are_reported(|node| {
             let wire_name = format!("bincode:{}", String::MANIFEST);
             let initial = Encoded { wire_name: wire_name.clone(), payload: Vec::new() };
-            node.entities_encoded("log", initial, vec![wire_name], Log).shards(16).start().unwrap()
+            entities_encoded(node, "log", initial, vec![wire_name], Log).shards(16).start().unwrap()
         })
         .await;
     }

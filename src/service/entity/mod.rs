@@ -30,20 +30,18 @@ mod tests;
 
 pub use self::api::ask_once::AskOnceError;
 pub use self::api::builder::EntitiesBuilder;
-pub use self::api::collections::{Collection, EncodedRows, Row, RowPage, Rows};
+pub use self::api::collections::{Collection, Row, RowPage, Rows};
 pub use self::api::effects::PostTarget;
-pub use self::api::encoded::{EncodedEntity, EncodedState, LeaseGate};
+pub(crate) use self::api::encoded;
 pub use self::api::entities::Entities;
 pub use self::api::observe::StateStream;
 pub use self::api::reads::{Found, Page};
-pub use self::api::requests::EncodedRequest;
 pub use self::api::served::ProtocolRef;
-pub use self::api::task_id::{TaskId, TaskIds};
+pub use self::api::task_id::TaskId;
 pub use self::api::tasks::Task;
 pub use self::api::typed::{PersistentEntity, TypedEntityRef};
 pub use self::api::verify::{
-    StoredRole, TypeCount, Verdict, VerifyBuilder, VerifyError, VerifyFailure, VerifyFault,
-    VerifyReport,
+    StoredRole, TypeCount, VerifyBuilder, VerifyError, VerifyFailure, VerifyFault, VerifyReport,
 };
 pub use self::error::{EntitiesError, ReadError};
 pub use self::host::edits::EditError;

@@ -11,6 +11,7 @@
 
 mod balance;
 mod changes;
+pub(crate) mod encoded;
 pub(super) mod publish;
 pub(super) mod rendezvous;
 pub(super) mod service;
@@ -34,9 +35,9 @@ pub use self::typed::TypedGroup;
 use crate::codec::RemoteMessage;
 use crate::node::core::Core;
 use crate::node::hooks::ServicePlan;
-use crate::node::{Encoded, Node, Peers, RemoteRef, TellError};
+use crate::node::{Node, Peers, RemoteRef, TellError};
 use crate::path::{ActorPath, IntoActorPath, PathError};
-use crate::service::routing::message::{Message, Untyped};
+use crate::service::routing::message::Message;
 pub use crate::service::routing::{RouteAskError, RouteError};
 use crate::service::state::{StateError, Write};
 
@@ -355,68 +356,6 @@ impl Group {
         R: RemoteMessage,
     {
         Ok(balance::ask(self, message, wait).await?.0)
-    }
-
-    /// Like [`tell_any`](Self::tell_any), but sends an already encoded message. See
-    /// [`RemoteRef::tell_encoded`] for the arguments.
-    ///
-    /// # Errors
-    ///
-    /// Returns `RouteError` if the group is empty or the message could not be queued. Nothing was
-    /// sent.
-    pub fn tell_any_encoded(&self, wire_name: &str, payload: &[u8]) -> Result<(), RouteError> {
-        balance::tell(self, &Untyped { wire_name, payload })
-    }
-
-    /// Like [`send_any`](Self::send_any), but sends an already encoded message.
-    ///
-    /// # Cancel safety
-    ///
-    /// This method is cancel safe. If the future is dropped before it completes, nothing is sent.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`RouteError`] as `tell_any_encoded` does, but never [`TellError::Full`].
-    pub async fn send_any_encoded(
-        &self,
-        wire_name: &str,
-        payload: &[u8],
-    ) -> Result<(), RouteError> {
-        balance::send(self, &Untyped { wire_name, payload }).await
-    }
-
-    /// Like [`ask_any`](Self::ask_any), but sends an already encoded message. The reply is returned
-    /// undecoded, as by [`RemoteRef::ask_encoded`].
-    ///
-    /// # Cancel safety
-    ///
-    /// This method is cancel safe. Dropping the future cancels the ask and stops any
-    /// retries, but a member may still process the message.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`RouteAskError`] if no member is available or the ask fails.
-    pub async fn ask_any_encoded(
-        &self,
-        wire_name: &str,
-        payload: &[u8],
-        wait: Duration,
-    ) -> Result<Encoded, RouteAskError> {
-        Ok(balance::ask(self, &Untyped { wire_name, payload }, wait).await?.0)
-    }
-
-    /// Like [`tell_all`](Self::tell_all), but sends an already encoded message.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`BroadcastError`] if the message could not be queued for some members. The error
-    /// lists those members.
-    pub fn tell_all_encoded(
-        &self,
-        wire_name: &str,
-        payload: &[u8],
-    ) -> Result<usize, BroadcastError> {
-        self.broadcast(&Untyped { wire_name, payload })
     }
 
     /// Sends a message to the member that owns `key`, without waiting.

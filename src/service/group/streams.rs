@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use super::{Group, RouteAskError, TypedGroup, balance};
 use crate::codec::RemoteMessage;
-use crate::node::{Encoded, Handles};
-use crate::service::routing::message::Untyped;
+use crate::node::Handles;
 use crate::service::stream::ReplyStream;
 
 impl Group {
@@ -29,22 +28,6 @@ impl Group {
     ) -> Result<ReplyStream<T>, RouteAskError> {
         let (opened, load) = balance::ask(self, message, wait).await?;
         Ok(ReplyStream::typed(&self.core, &opened)?.holding(load))
-    }
-
-    /// Like [`ask_stream`](Self::ask_stream), but sends an already encoded message and does not
-    /// decode the items.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`RouteAskError`] if no member is available or the ask fails.
-    pub async fn ask_stream_encoded(
-        &self,
-        wire_name: &str,
-        payload: &[u8],
-        wait: Duration,
-    ) -> Result<ReplyStream<Encoded>, RouteAskError> {
-        let (reply, load) = balance::ask(self, &Untyped { wire_name, payload }, wait).await?;
-        Ok(ReplyStream::encoded(&self.core, &reply)?.holding(load))
     }
 }
 

@@ -42,7 +42,7 @@
 mod consumer;
 mod pdu;
 mod producer;
-mod sender;
+pub(crate) mod sender;
 mod service;
 
 use std::time::Duration;
@@ -50,7 +50,7 @@ use std::time::Duration;
 pub use self::consumer::ReplyStream;
 pub(super) use self::pdu::StreamOpened;
 use self::pdu::{PullReply, StreamPdu};
-pub use self::sender::{EncodedStreamSender, StreamSender};
+pub use self::sender::StreamSender;
 use crate::codec::{DecodeError, RemoteMessage};
 use crate::event::OneLine;
 use crate::node::hooks::ServicePlan;

@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::address::Address;
 use crate::codec::{Bincode, Bytes, RemoteMessage};
-use crate::node::peer::cancellations::CANCEL_MARKER;
 
 /// The reply to an ask that the actor answers with a stream.
 #[derive(Debug, Serialize, Deserialize)]
@@ -84,7 +83,7 @@ impl RemoteMessage for StreamOpened {
 }
 
 impl RemoteMessage for StreamPdu {
-    const MANIFEST: &'static str = CANCEL_MARKER;
+    const MANIFEST: &'static str = "tellwire.v1.Stream";
     type Codec = Bincode;
 }
 

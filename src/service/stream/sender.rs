@@ -23,7 +23,7 @@ pub struct StreamSender<T: 'static> {
     scratch: Vec<u8>,
 }
 
-/// A [`StreamSender`] for already encoded items, created by [`Node::reply_stream_encoded`].
+/// A [`StreamSender`] for already encoded items, created by [`reply_stream_encoded`].
 pub struct EncodedStreamSender(Arc<Producer>);
 
 impl Context {
@@ -58,19 +58,19 @@ impl Node {
     ) -> Result<StreamSender<T>, ReplyError> {
         StreamSender::open(self.core(), reply_to)
     }
+}
 
-    /// Like [`reply_stream`](Self::reply_stream), but for already encoded items, which may differ
-    /// in their types.
-    ///
-    /// # Errors
-    ///
-    /// Returns the same errors as [`Context::reply_stream`].
-    pub fn reply_stream_encoded(
-        &self,
-        reply_to: ReplyTo,
-    ) -> Result<EncodedStreamSender, ReplyError> {
-        EncodedStreamSender::open(self.core(), reply_to)
-    }
+/// Like [`reply_stream`](Node::reply_stream), but for already encoded items, which may differ
+/// in their types.
+///
+/// # Errors
+///
+/// Returns the same errors as [`Context::reply_stream`].
+pub fn reply_stream_encoded(
+    node: &Node,
+    reply_to: ReplyTo,
+) -> Result<EncodedStreamSender, ReplyError> {
+    EncodedStreamSender::open(node.core(), reply_to)
 }
 
 impl<T: RemoteMessage> StreamSender<T> {

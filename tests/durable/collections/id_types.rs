@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tellwire::bindings::EntitiesBuilderExt;
 use tellwire::diagnostic::Code;
 use tellwire::entity::{Collection, EntitiesError, ReadError, Span, TypedEntityRef};
 use tellwire::node::EffectError;

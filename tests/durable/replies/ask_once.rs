@@ -1,5 +1,6 @@
 //! Idempotent asks and refusals.
 
+use tellwire::bindings::EntityRefExt;
 use tellwire::entity::AskOnceError;
 use tellwire::event::Reason;
 use tellwire::prelude::*;

@@ -3,6 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 use std::{env, fs};
 
+use tellwire::bindings::EntityRefExt;
 use tellwire::entity::AskOnceError::{self, FingerprintMismatch};
 use tellwire::node::Encoded;
 use tellwire::prelude::*;

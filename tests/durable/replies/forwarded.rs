@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tellwire::bindings::ReplyToExt;
 use tellwire::codec::RemoteMessage;
 use tellwire::entity::AskOnceError;
 use tellwire::event::Reason;

@@ -1,11 +1,12 @@
 //! Deploys that add an index to existing states, or change its function.
 
+use tellwire::bindings::{
+    ContextExt, EncodedEntity, EncodedState, Received, StoreExt, Verdict, entities_encoded,
+};
 use tellwire::codec::{Bincode, Codec};
 use tellwire::diagnostic::Code;
-use tellwire::entity::{
-    EncodedEntity, EncodedState, Entities, Query, ReadError, Verdict, VerifyError, VerifyFault,
-};
-use tellwire::node::{Encoded, Received};
+use tellwire::entity::{Entities, Query, ReadError, VerifyError, VerifyFault};
+use tellwire::node::Encoded;
 use tellwire::prelude::*;
 use tokio::time::sleep;
 
@@ -175,7 +176,7 @@ async fn encoded_state_with_too_many_values_keeps_working() {
     let wire_name = format!("bincode:{}", u64::MANIFEST);
     let initial = Encoded { wire_name: wire_name.clone(), payload: vec![0] };
     let builder =
-        deploys.node.entities_encoded("counter", initial, vec![wire_name], EncodedCounter);
+        entities_encoded(&deploys.node, "counter", initial, vec![wire_name], EncodedCounter);
     builder.shards(16).readable().persist_in(&deploys.store).start().unwrap();
     assert_value_limits(&deploys).await;
 }

@@ -1,6 +1,7 @@
 //! States that do not fit into a message, on each path that sends a whole state.
 
 use tellwire::admin::{Admin, StateFilter, StateText};
+use tellwire::bindings::{EntityRefExt, find_encoded};
 use tellwire::codec::DecodeError;
 use tellwire::entity::{EditError, Entities, EntitiesError, Query, ReadError};
 use tellwire::node::{NodeBuilder, Peers, TellError};
@@ -58,7 +59,7 @@ async fn oversized_state_fails_only_its_entry_and_paging_continues() {
             let mut entries = Vec::new();
             loop {
                 let page = node.find_in::<String>("doc", query.clone(), WAIT).await.unwrap();
-                let encoded = node.find_encoded("doc", query.clone(), Vec::new(), WAIT).await;
+                let encoded = find_encoded(node, "doc", query.clone(), Vec::new(), WAIT).await;
                 let errors = encoded.unwrap().entries.into_iter().map(|found| found.state.err());
                 assert!(errors.eq(page.entries.iter().map(|found| found.state.clone().err())));
                 entries.extend(page.entries);

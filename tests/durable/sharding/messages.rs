@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use tellwire::bindings::EntityRefExt;
 use tellwire::event::Reason;
 use tellwire::group::{RouteAskError, RouteError};
 use tellwire::node::{AskError, Context, Encoded, NodeBuilder};

@@ -9,8 +9,8 @@ use std::{env, fs, io};
 use redb::{ReadableTable, TableDefinition};
 use serde_json::Value;
 use tellwire::Store;
+use tellwire::bindings::{StoreExt, Verdict};
 use tellwire::codec::{Bincode, CodecRegistry, stored_format};
-use tellwire::entity::Verdict;
 use tellwire::node::Peers;
 use tellwire::testkit::Postgres;
 

@@ -3,8 +3,9 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tellwire::Store;
+use tellwire::bindings::{StoreExt, Verdict};
 use tellwire::codec::{Bincode, Codec, CodecFault, CodecRegistry, stored_format};
-use tellwire::entity::{StoredRole, Verdict, VerifyFault};
+use tellwire::entity::{StoredRole, VerifyFault};
 use tellwire::node::Context;
 use tellwire::testkit::Network;
 

@@ -10,9 +10,9 @@ use crate::backoff::Backoff;
 use crate::codec::encode_checked;
 use crate::codec::{CodecError, DecodeError, RemoteMessage};
 use crate::event::OneLine;
+use crate::node::AskError;
 use crate::node::clock::{deadline_after, now};
 use crate::node::core::Core;
-use crate::node::{AskError, Encoded};
 use crate::service::entity::error::may_have_run;
 use crate::service::entity::pdu::{
     Answer, AskOnce, Fingerprint, FingerprintedAsk, IdempotentAsk, MAX_ID_BYTES, Payload,
@@ -112,46 +112,7 @@ impl EntityRef {
         reply.decode(self.core()).map_err(AskOnceError::Reply)
     }
 
-    /// Like [`ask_once`](Self::ask_once), but without Rust types.
-    ///
-    /// The entity handles the first of the `forms` of the message that it accepts. If possible, the
-    /// reply has one of the `accepted` wire names, where `json:` stands for any type in JSON. Each
-    /// list has at most 32 entries.
-    ///
-    /// # Errors
-    ///
-    /// Returns the same errors as [`ask_once`](Self::ask_once).
-    pub async fn ask_once_encoded(
-        &self,
-        id: &str,
-        forms: Vec<Encoded>,
-        accepted: Vec<String>,
-        wait: Duration,
-    ) -> Result<Encoded, AskOnceError> {
-        let reply = self.ask_until_answered(&wrap_encoded(id, forms, accepted), wait).await?;
-        reply.to_encoded(self.core()).map_err(AskOnceError::Reply)
-    }
-
-    /// Like [`ask_once_with_fingerprint`](Self::ask_once_with_fingerprint), but without Rust types,
-    /// as in [`ask_once_encoded`](Self::ask_once_encoded).
-    ///
-    /// # Errors
-    ///
-    /// Returns the same errors as `ask_once_with_fingerprint`.
-    pub async fn ask_once_encoded_with_fingerprint(
-        &self,
-        id: &str,
-        fingerprint: &[u8],
-        forms: Vec<Encoded>,
-        accepted: Vec<String>,
-        wait: Duration,
-    ) -> Result<Encoded, AskOnceError> {
-        let ask = with_fingerprint(wrap_encoded(id, forms, accepted), fingerprint);
-        let reply = self.ask_until_answered(&ask, wait).await?;
-        reply.to_encoded(self.core()).map_err(AskOnceError::Reply)
-    }
-
-    async fn ask_until_answered(
+    pub(super) async fn ask_until_answered(
         &self,
         ask: &impl IdempotentAsk,
         wait: Duration,
@@ -241,11 +202,7 @@ fn wrap<M: RemoteMessage, R: RemoteMessage>(
     Ok(AskOnce { id: id.to_owned(), accepted: wire_names::<R>(), forms })
 }
 
-fn wrap_encoded(id: &str, forms: Vec<Encoded>, accepted: Vec<String>) -> AskOnce {
-    AskOnce { id: id.to_owned(), accepted, forms: forms.into_iter().map(Payload::from).collect() }
-}
-
-fn with_fingerprint(ask: AskOnce, fingerprint: &[u8]) -> FingerprintedAsk {
+pub(super) fn with_fingerprint(ask: AskOnce, fingerprint: &[u8]) -> FingerprintedAsk {
     let bytes = Sha256::digest(fingerprint).into_iter().take(size_of::<Fingerprint>());
     FingerprintedAsk { fingerprint: bytes.fold(0, |hash, byte| hash << 8 | u128::from(byte)), ask }
 }

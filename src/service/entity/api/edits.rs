@@ -9,16 +9,16 @@ use super::entities::Entities;
 use super::typed::{PersistentEntity, TypedEntityRef};
 use crate::codec::RemoteMessage;
 use crate::codec::format::without_exact;
-use crate::format::{self, KeptFields, Usage};
+use crate::format::{self, KeptFields};
+use crate::node::AskError;
 use crate::node::clock::{deadline_after, now};
 use crate::node::core::Core;
-use crate::node::{AskError, Encoded};
 use crate::service::entity::error::ReadError;
 use crate::service::entity::host::edits::EditError;
 use crate::service::entity::host::service::{KindRegistry, entity_ref};
 use crate::service::entity::host::states::States;
+use crate::service::entity::pdu::Payload;
 use crate::service::entity::pdu::states::{Action, Versioned};
-use crate::service::entity::pdu::{Payload, to_untyped};
 use crate::service::entity::routing::reference::EntityRef;
 use crate::service::entity::runtime::factory::load_state;
 
@@ -164,35 +164,7 @@ impl EntityRef {
         self.editor()?.edit(Action::Erase { version: None }, wait).await
     }
 
-    /// Begins an [`update`](Self::update) of a state without a Rust type. Returns the version for
-    /// [`finish_update_encoded`](Self::finish_update_encoded), and the state as it is stored.
-    ///
-    /// # Errors
-    ///
-    /// Returns the same errors as `update`.
-    pub async fn begin_update_encoded(&self, wait: Duration) -> Result<(u64, Encoded), EditError> {
-        let Versioned { version, state } = self.editor()?.read(wait).await?;
-        let state = state.ok_or(EditError::NotFound)?;
-        state.check_included()?;
-        Ok((version, to_untyped(Usage::State, self.core(), &state.format, &state.bytes.0)?))
-    }
-
-    /// Replaces the state if it still has this version. Otherwise returns `false`, and briefly
-    /// holds the entity's turns, so that the caller can begin again and succeed.
-    ///
-    /// # Errors
-    ///
-    /// Returns the same errors as [`update`](Self::update).
-    pub async fn finish_update_encoded(
-        &self,
-        version: u64,
-        state: Encoded,
-        wait: Duration,
-    ) -> Result<bool, EditError> {
-        self.editor()?.replace(version, state.into(), deadline_after(wait)).await
-    }
-
-    fn editor(&self) -> Result<Editor, EditError> {
+    pub(super) fn editor(&self) -> Result<Editor, EditError> {
         let kinds = self.core().slots.get::<KindRegistry>();
         let kind = kinds.and_then(|kinds| kinds.known_kind(self.kind()));
         let Some((runtime, kind)) = kind.as_ref().and_then(|kind| kind.runtime()).zip(kind) else {
@@ -239,7 +211,7 @@ impl<E: PersistentEntity> TypedEntityRef<E> {
 }
 
 /// The edits of one entity.
-struct Editor {
+pub(super) struct Editor {
     entity: EntityRef,
     /// Present if this node hosts the kind. Other nodes go through a host.
     states: Option<States>,
@@ -283,7 +255,7 @@ impl Editor {
     }
 
     /// Reads the state as it is stored, because a conversion could drop fields.
-    async fn read(&self, wait: Duration) -> Result<Versioned, EditError> {
+    pub(super) async fn read(&self, wait: Duration) -> Result<Versioned, EditError> {
         let Some(states) = &self.states else {
             return self.entity.read_state(Vec::new(), wait).await.map_err(edit_error);
         };
@@ -303,7 +275,7 @@ impl Editor {
     }
 
     /// Returns `false` after a conflict, once the entity is held for another attempt.
-    async fn replace(
+    pub(super) async fn replace(
         &self,
         version: u64,
         state: Payload,

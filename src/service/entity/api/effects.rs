@@ -4,9 +4,9 @@ use std::any::TypeId;
 use std::sync::Arc;
 
 use super::typed::{PersistentEntity, TypedEntityRef};
-use crate::codec::{CodecEntry, RemoteMessage};
-use crate::node::actor::effect_error::{check_name, check_size, encode_payload};
-use crate::node::{Context, EffectError, Encoded};
+use crate::codec::RemoteMessage;
+use crate::node::actor::effect_error::{check_name, encode_payload};
+use crate::node::{Context, EffectError};
 use crate::path::ActorPath;
 use crate::service::entity::host::hints;
 use crate::service::entity::ids::check_key;
@@ -109,24 +109,6 @@ impl Context {
         self.stage_post(to.entity_ref(), status, message)
     }
 
-    /// Like [`post`](Self::post), or with a `time` like [`post_at`](Self::post_at), but with an
-    /// already encoded message.
-    ///
-    /// # Errors
-    ///
-    /// Returns the same errors as [`post`](Self::post).
-    pub fn post_encoded(
-        &mut self,
-        to: &EntityRef,
-        time: Option<std::time::SystemTime>,
-        message: Encoded,
-    ) -> Result<(), EffectError> {
-        check_size(&message.payload)?;
-        let immediate = || RowStatus { scheduled: unix_ms(self.now()), ..RowStatus::default() };
-        let status = time.map(unix_ms).map_or_else(immediate, timed);
-        self.stage_encoded_post(to, status, (message.wire_name, message.payload))
-    }
-
     /// Sends `message` to this entity according to `schedule`, even after passivation, a crash or a
     /// restart of the whole cluster.
     ///
@@ -157,25 +139,6 @@ impl Context {
         self.change_reminders(PendingChange::Put(row))
     }
 
-    /// Like [`set_reminder`](Self::set_reminder), but with an already encoded message.
-    ///
-    /// # Errors
-    ///
-    /// Returns the same errors as [`set_reminder`](Self::set_reminder).
-    pub fn set_reminder_encoded(
-        &mut self,
-        name: &str,
-        schedule: Schedule,
-        message: Encoded,
-    ) -> Result<(), EffectError> {
-        self.entity_store()?;
-        check_name(name)?;
-        check_size(&message.payload)?;
-        self.check_accepts_encoded(&message)?;
-        let declared = Declared { schedule, format: message.wire_name, message: message.payload };
-        self.change_reminders(PendingChange::Put(declared.row(name, unix_ms(self.now()))))
-    }
-
     /// Cancels a reminder. Once this turn is committed, the reminder's message is not handled, even
     /// if it is already due. Has no effect if there is no such reminder.
     ///
@@ -189,17 +152,6 @@ impl Context {
         self.change_reminders(PendingChange::Cancel { name: name.into() })
     }
 
-    pub(super) fn check_accepts_encoded(&self, message: &Encoded) -> Result<(), EffectError> {
-        // Ask the kind itself, because a stopping node unregisters a kind before its turns end.
-        let Encoded { wire_name, payload } = message;
-        if !self.entity_host().is_some_and(|host| host.accepts_encoded(wire_name, payload)) {
-            let codec = self.core().codec(self.path().local(), wire_name);
-            let manifest = codec.map_or("an unregistered type", CodecEntry::manifest);
-            return Err(EffectError::NotAccepted { manifest });
-        }
-        Ok(())
-    }
-
     fn stage_post<M: RemoteMessage>(
         &mut self,
         to: &EntityRef,
@@ -211,7 +163,7 @@ impl Context {
         self.stage_encoded_post(to, status, message)
     }
 
-    fn stage_encoded_post(
+    pub(super) fn stage_encoded_post(
         &mut self,
         to: &EntityRef,
         status: RowStatus,
@@ -240,7 +192,7 @@ impl Context {
         self.stage(post_op(self.entity_store()?.id(), to, row)?)
     }
 
-    fn change_reminders(&mut self, change: PendingChange) -> Result<(), EffectError> {
+    pub(super) fn change_reminders(&mut self, change: PendingChange) -> Result<(), EffectError> {
         let entity = self.entity().ok_or(EffectError::NotPersistent)?;
         let kind = Arc::clone(&entity.kind);
         self.stage(WriteOp::Pending { kind, key: Arc::clone(&entity.key), change })

@@ -6,7 +6,7 @@ pub(super) mod collections;
 pub(super) mod durable_options;
 mod edits;
 pub(super) mod effects;
-pub(super) mod encoded;
+pub(crate) mod encoded;
 pub(super) mod entities;
 mod indexes;
 pub(super) mod node;
@@ -22,5 +22,4 @@ pub(super) mod tasks;
 #[cfg(doctest)]
 pub(super) mod type_checks;
 pub(super) mod typed;
-pub(super) mod untyped;
 pub(super) mod verify;

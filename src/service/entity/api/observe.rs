@@ -11,7 +11,6 @@ use futures_core::Stream;
 use super::reads::Decode;
 use super::typed::{PersistentEntity, TypedEntityRef};
 use crate::codec::RemoteMessage;
-use crate::node::Encoded;
 use crate::node::core::Core;
 use crate::service::entity::error::ReadError;
 use crate::service::entity::pdu::states::Versioned;
@@ -61,21 +60,7 @@ impl EntityRef {
         self.observe_with(wire_names::<S>(), Payload::decode, wait).await
     }
 
-    /// Like [`observe`](Self::observe), but yields the states as
-    /// [`read_encoded`](Self::read_encoded) returns them.
-    ///
-    /// # Errors
-    ///
-    /// Returns the same errors as [`observe`](Self::observe).
-    pub async fn observe_encoded(
-        &self,
-        accepted: Vec<String>,
-        wait: Duration,
-    ) -> Result<StateStream<Encoded>, ReadError> {
-        self.observe_with(accepted, Payload::to_encoded, wait).await
-    }
-
-    async fn observe_with<S>(
+    pub(super) async fn observe_with<S>(
         &self,
         accepted: Vec<String>,
         decode: Decode<S>,

@@ -94,21 +94,6 @@ impl Node {
         self.find_with(kind, query, wire_names::<S>(), Payload::decode, wait).await
     }
 
-    /// Like [`find`](Self::find), but returns the states as [`EntityRef::read_encoded`] does.
-    ///
-    /// # Errors
-    ///
-    /// Returns the same errors as `find`.
-    pub async fn find_encoded(
-        &self,
-        kind: &str,
-        query: Query,
-        accepted: Vec<String>,
-        wait: Duration,
-    ) -> Result<Page<Encoded>, ReadError> {
-        self.find_with(kind, query, accepted, Payload::to_encoded, wait).await
-    }
-
     async fn find_with<S>(
         &self,
         kind: &str,
@@ -146,21 +131,6 @@ impl EntityRef {
         let stored = self.read_state(wire_names::<S>(), wait).await?;
         Ok(stored.state.map(|state| state.decode(self.core())).transpose()?)
     }
-
-    /// Like [`read`](Self::read), but does not decode the state. If possible, the host converts the
-    /// state to one of the `accepted` wire names, of which there are at most 32.
-    ///
-    /// # Errors
-    ///
-    /// Returns the same errors as [`read`](Self::read).
-    pub async fn read_encoded(
-        &self,
-        accepted: Vec<String>,
-        wait: Duration,
-    ) -> Result<Option<Encoded>, ReadError> {
-        let stored = self.read_state(accepted, wait).await?;
-        Ok(stored.state.map(|state| state.to_encoded(self.core())).transpose()?)
-    }
 }
 
 impl<E: PersistentEntity> TypedEntityRef<E> {
@@ -172,4 +142,20 @@ impl<E: PersistentEntity> TypedEntityRef<E> {
     pub async fn read(&self, wait: Duration) -> Result<Option<E::State>, ReadError> {
         self.untyped().read(wait).await
     }
+}
+
+/// Like [`find`](Node::find), but returns the states as
+/// [`read_encoded`](super::encoded::EntityRefExt::read_encoded) does.
+///
+/// # Errors
+///
+/// Returns the same errors as `find`.
+pub async fn find_encoded(
+    node: &Node,
+    kind: &str,
+    query: Query,
+    accepted: Vec<String>,
+    wait: Duration,
+) -> Result<Page<Encoded>, ReadError> {
+    node.find_with(kind, query, accepted, Payload::to_encoded, wait).await
 }

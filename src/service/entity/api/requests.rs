@@ -3,24 +3,11 @@
 use super::effects::PostTarget;
 use crate::codec::RemoteMessage;
 use crate::node::actor::effect_error::MAX_PAYLOAD_BYTES;
-use crate::node::{Context, EffectError, Encoded};
+use crate::node::{Context, EffectError};
 use crate::service::entity::pdu::Payload;
-use crate::service::entity::routing::reference::EntityRef;
 use crate::service::entity::storage::declared::{encode_message, encode_own_message};
 use crate::service::entity::storage::request::{self, GaveUp, Request, Requester};
 use crate::service::journal::check_stored_format;
-
-/// A request, or the input of a task, without Rust types.
-#[derive(Debug, Clone)]
-pub struct EncodedRequest {
-    /// The message for the receiver.
-    pub message: Encoded,
-    /// The continuation, which the sender must accept.
-    pub then: Encoded,
-    /// The wire names of the replies that the sender can decode, as for
-    /// [`ask_once_encoded`](EntityRef::ask_once_encoded).
-    pub accepted: Vec<String>,
-}
 
 impl Context {
     /// [Posts](Self::post) a message to an entity, and has the reply posted back.
@@ -63,38 +50,6 @@ impl Context {
         }
     }
 
-    /// Like [`request`](Self::request), but with already encoded messages.
-    ///
-    /// # Errors
-    ///
-    /// Returns the same errors as [`request`](Self::request).
-    pub fn request_encoded(
-        &mut self,
-        to: &EntityRef,
-        request: EncodedRequest,
-    ) -> Result<(), EffectError> {
-        let payload = self.wrap_encoded(request)?.encode();
-        self.post_internal(to, request::REQUEST, payload, request::traced())
-    }
-
-    /// Like [`outcome`](Self::outcome), but does not decode the reply.
-    ///
-    /// # Errors
-    ///
-    /// Returns the same errors as [`outcome`](Self::outcome).
-    pub fn outcome_encoded(&self) -> Result<Result<Encoded, GaveUp>, EffectError> {
-        match self.staged_outcome().ok_or(EffectError::NoOutcome)? {
-            Ok(reply) => reply.to_encoded(self.core()).map(Ok).map_err(EffectError::Decode),
-            Err(gave_up) => Ok(Err(gave_up.clone())),
-        }
-    }
-
-    pub(super) fn wrap_encoded(&self, request: EncodedRequest) -> Result<Request, EffectError> {
-        self.entity_store()?;
-        self.check_accepts_encoded(&request.then)?;
-        self.wrap_request(request.message.into(), request.then.into(), request.accepted)
-    }
-
     pub(super) fn encode_request<M: RemoteMessage, C: RemoteMessage>(
         &self,
         message: &M,
@@ -107,7 +62,7 @@ impl Context {
         self.wrap_request(message.into(), then.into(), Vec::new())
     }
 
-    fn wrap_request(
+    pub(super) fn wrap_request(
         &self,
         message: Payload,
         then: Payload,

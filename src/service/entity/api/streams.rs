@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use super::typed::{PersistentEntity, TypedEntityRef};
 use crate::codec::RemoteMessage;
-use crate::node::Encoded;
 use crate::service::entity::routing::reference::EntityRef;
 use crate::service::routing::RouteAskError;
 use crate::service::stream::ReplyStream;
@@ -28,21 +27,6 @@ impl EntityRef {
         wait: Duration,
     ) -> Result<ReplyStream<T>, RouteAskError> {
         Ok(ReplyStream::typed(self.core(), &self.ask(message, wait).await?)?)
-    }
-
-    /// Like [`ask_stream`](Self::ask_stream), but sends an already encoded message and does not
-    /// decode the items.
-    ///
-    /// # Errors
-    ///
-    /// Returns the same errors as [`ask`](Self::ask).
-    pub async fn ask_stream_encoded(
-        &self,
-        wire_name: &str,
-        payload: &[u8],
-        wait: Duration,
-    ) -> Result<ReplyStream<Encoded>, RouteAskError> {
-        Ok(ReplyStream::encoded(self.core(), &self.ask_encoded(wire_name, payload, wait).await?)?)
     }
 }
 

@@ -24,8 +24,8 @@ pub struct TaskId {
     pub(super) shared_key: Option<String>,
 }
 
-/// Creates IDs for [`Context::start_task_encoded`], for a handler that needs an ID before it can
-/// reach its context. The IDs are valid only in the turn that has called [`Context::task_ids`].
+/// Creates the IDs of tasks, for a handler that needs an ID before it can reach its context. The
+/// IDs are valid only in the turn for which this value was created.
 pub struct TaskIds {
     core: Arc<Core>,
     /// The token of the stored message that is being handled.
@@ -34,15 +34,11 @@ pub struct TaskIds {
 
 debug_by!(TaskIds, |ids| cause: ids.cause);
 
-impl Context {
-    /// Returns the source of IDs for the tasks of this turn.
-    #[must_use]
-    pub fn task_ids(&self) -> TaskIds {
-        TaskIds { core: Arc::clone(self.core()), cause: self.stored().map(|cause| cause.token) }
-    }
-}
-
 impl TaskIds {
+    pub(super) fn new(cx: &Context) -> Self {
+        Self { core: Arc::clone(cx.core()), cause: cx.stored().map(|cause| cause.token) }
+    }
+
     /// Returns the ID of a new task, after the turn has started `started` tasks of the same kind.
     ///
     /// Like that of a post, the token is derived from the token of the stored message that is being
@@ -63,7 +59,7 @@ impl TaskIds {
         TaskId { kind: kind.to_owned(), token, shared_key: None }
     }
 
-    /// Like [`nth`](Self::nth), for [`Context::start_limited_task_encoded`].
+    /// Like [`nth`](Self::nth), for a task with a limit.
     #[must_use]
     pub fn nth_limited(&self, kind: &str, started: u64, limit: &Limit) -> TaskId {
         TaskId { shared_key: Some(limit.shared_key.clone()), ..self.nth(kind, started) }

@@ -7,15 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::builder::EntitiesBuilder;
-use super::encoded::EncodedEntity;
-use super::requests::EncodedRequest;
+use super::encoded::{ContextExt, EncodedEntity, entities_encoded};
 use super::task_id::TaskId;
 use super::typed::PersistentEntity;
 use crate::codec::RemoteMessage;
-use crate::diagnostic::Code;
-use crate::event::OneLine;
 use crate::node::{Actor, Context, EffectError, Encoded, EntityId, Node, Received};
-use crate::service::entity::error::report;
 use crate::service::entity::storage::attempt::Retry;
 use crate::service::entity::storage::limit::Limit;
 use crate::service::entity::storage::request::{CANCEL, Cancellation, Request, TASK, traced};
@@ -109,24 +105,23 @@ impl Node {
         builder.options.turns.is_task = true;
         builder.turn_timeout(DEFAULT_TIMEOUT)
     }
+}
 
-    /// Like [`tasks_of`](Self::tasks_of), for inputs that stay encoded, as in
-    /// [`entities_encoded`](Self::entities_encoded).
-    ///
-    /// Each attempt is a turn without a state. The handler finds its token in [`Context::stored`],
-    /// and replies with the output.
-    pub fn tasks_encoded<H: EncodedEntity>(
-        &self,
-        kind: &str,
-        wire_names: Vec<String>,
-        handler: H,
-    ) -> EntitiesBuilder<Received, impl Actor<Received> + use<H>> {
-        let no_state = Encoded { wire_name: String::new(), payload: Vec::new() };
-        let mut builder =
-            self.entities_encoded(kind, no_state, wire_names, Runner(Arc::new(handler)));
-        builder.options.turns.is_task = true;
-        builder.turn_timeout(DEFAULT_TIMEOUT)
-    }
+/// Like [`tasks_of`](Node::tasks_of), for inputs that stay encoded, as in
+/// [`entities_encoded`].
+///
+/// Each attempt is a turn without a state. The handler finds its token in [`Context::stored`],
+/// and replies with the output.
+pub fn tasks_encoded<H: EncodedEntity>(
+    node: &Node,
+    kind: &str,
+    wire_names: Vec<String>,
+    handler: H,
+) -> EntitiesBuilder<Received, impl Actor<Received> + use<H>> {
+    let no_state = Encoded { wire_name: String::new(), payload: Vec::new() };
+    let mut builder = entities_encoded(node, kind, no_state, wire_names, Runner(Arc::new(handler)));
+    builder.options.turns.is_task = true;
+    builder.turn_timeout(DEFAULT_TIMEOUT)
 }
 
 impl Context {
@@ -155,35 +150,6 @@ impl Context {
         };
         self.post_task(&task, request, limit.as_ref())?;
         Ok(task)
-    }
-
-    /// Like [`start_task`](Self::start_task), but with already encoded messages, and a new ID from
-    /// [`task_ids`](Self::task_ids).
-    ///
-    /// # Errors
-    ///
-    /// Returns the same errors as [`request`](Self::request).
-    pub fn start_task_encoded(
-        &mut self,
-        task: &TaskId,
-        request: EncodedRequest,
-    ) -> Result<(), EffectError> {
-        self.post_task(task, self.wrap_encoded(request)?, None)
-    }
-
-    /// Like [`start_task_encoded`](Self::start_task_encoded), with a limit. The ID must come from
-    /// [`nth_limited`](crate::entity::TaskIds::nth_limited), with the same limit.
-    ///
-    /// # Errors
-    ///
-    /// Returns the same errors as [`request`](Self::request).
-    pub fn start_limited_task_encoded(
-        &mut self,
-        task: &TaskId,
-        request: EncodedRequest,
-        limit: &Limit,
-    ) -> Result<(), EffectError> {
-        self.post_task(task, self.wrap_encoded(request)?, Some(limit))
     }
 
     /// Cancels a task once this turn is committed: its host drops the running attempt, and starts
@@ -221,25 +187,13 @@ impl Context {
         self.set_retry(Retry::Never);
     }
 
-    /// Reports `entity.limit_ignored` if the current task was started without a limit. A
-    /// [`Task`] with a limit does so itself, so only [encoded tasks](Node::tasks_encoded) need
-    /// this call.
-    pub fn expect_limit(&self) {
-        let unlimited = self.attempt().filter(|attempt| !attempt.is_limited);
-        if let Some((attempt, task)) = unlimited.zip(self.entity()) {
-            let message = "tasks were started without the limit that their host declares";
-            let detail = format!("most recently by the kind `{}`", OneLine(&attempt.sender.kind));
-            report(self.core(), &task.kind, Code::EntityLimitIgnored, message, detail);
-        }
-    }
-
     fn set_retry(&self, retry: Retry) {
         if let Some(attempt) = self.attempt() {
             *attempt.retry.lock() = retry;
         }
     }
 
-    fn post_task(
+    pub(super) fn post_task(
         &mut self,
         task: &TaskId,
         request: Request,

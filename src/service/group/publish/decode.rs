@@ -7,7 +7,7 @@ use crate::codec::{CodecEntry, CodecRegistry, DecodeError, RemoteMessage, decode
 use crate::format::{self, Conversion, LocalTypes, Usage};
 use crate::node::Encoded;
 
-pub(super) struct Decoder<T> {
+pub(in crate::service::group) struct Decoder<T> {
     /// The codec whose forms are tried first.
     preferred: Option<Box<str>>,
     plan: fn(&CodecRegistry, &str) -> Plan,
@@ -37,7 +37,7 @@ impl<M: RemoteMessage> Decoder<M> {
 }
 
 impl Decoder<Encoded> {
-    pub(super) fn encoded(preferred: &str) -> Self {
+    pub(in crate::service::group) fn encoded(preferred: &str) -> Self {
         Self {
             preferred: Some(preferred.into()),
             plan: |registry, format| LocalTypes::registered(registry).plan(format, Usage::Message),

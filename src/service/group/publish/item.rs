@@ -18,7 +18,7 @@ use crate::node::core::Core;
 
 /// The formats of a type's forms, in the publisher's order of preference.
 #[derive(Debug, Clone)]
-pub(super) struct Formats(Arc<[String]>);
+pub(in crate::service::group) struct Formats(Arc<[String]>);
 
 /// Consecutive messages of a type to a group.
 #[derive(Clone, Copy)]
@@ -66,7 +66,7 @@ pub(super) fn encode<M: RemoteMessage>(
 }
 
 /// Writes a message that is already encoded into the empty buffer `item`.
-pub(super) fn wrap(
+pub(in crate::service::group) fn wrap(
     wire_name: &str,
     payload: &[u8],
     item: &mut Vec<u8>,

@@ -202,7 +202,7 @@ impl Hub {
                 ended
             };
             let Err(error) = session.await else { continue };
-            tracing::debug!(member = %address, %error, "subscriptions at a member were interrupted");
+            tracing::debug!(member = %address, %error, "subscription session was interrupted");
             outage.record(self, core, Some(address), &error);
             upstream.requests.lock().fail(error);
             self.progress.notify_all();

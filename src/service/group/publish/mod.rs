@@ -17,7 +17,7 @@ mod error;
 mod feed;
 mod held;
 mod hub;
-mod item;
+pub(super) mod item;
 mod labels;
 mod members;
 mod outage;
@@ -36,6 +36,7 @@ mod verbs;
 
 use std::sync::Arc;
 
+pub(super) use self::decode::Decoder;
 pub use self::error::{PublishError, SubscribeError};
 pub(super) use self::hub::Hub;
 use self::pdu::{ForActors, PublishPdu, RoundReply, SERVICE_PATH};

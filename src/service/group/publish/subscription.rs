@@ -16,7 +16,6 @@ use super::pdu::{Interest, Subject};
 use super::queue::{Entry, Queue, Run};
 use crate::codec::RemoteMessage;
 use crate::event::Reason;
-use crate::node::Encoded;
 use crate::node::core::Core;
 use crate::service::group::Group;
 
@@ -83,13 +82,7 @@ impl Group {
         self.subscribe_with(Decoder::typed())
     }
 
-    /// Like [`subscribe`](Self::subscribe), but yields the messages undecoded. A message that has
-    /// several formats is yielded in `format`, such as `json`, if that is one of them.
-    pub fn subscribe_encoded(&self, format: &str) -> Subscribe<Encoded> {
-        self.subscribe_with(Decoder::encoded(format))
-    }
-
-    fn subscribe_with<M>(&self, decoder: Decoder<M>) -> Subscribe<M> {
+    pub(in crate::service::group) fn subscribe_with<M>(&self, decoder: Decoder<M>) -> Subscribe<M> {
         Subscribe {
             core: Arc::clone(&self.core),
             hub: self.hub().cloned(),

@@ -33,23 +33,15 @@ impl Group {
         })
     }
 
-    /// Like [`publish`](Self::publish), but sends an already encoded message.
-    ///
-    /// # Errors
-    ///
-    /// Returns the errors of `publish`, also for an invalid wire name.
-    pub fn publish_encoded(&self, wire_name: &str, payload: &[u8]) -> Result<(), PublishError> {
-        with_scratch(|item| {
-            let formats = item::wrap(wire_name, payload, item)?;
-            self.publish_item(&formats, item)
-        })
-    }
-
     pub(super) fn hub(&self) -> Option<&Arc<Hub>> {
         self.groups.as_ref().map(|groups| &groups.hub)
     }
 
-    fn publish_item(&self, formats: &Formats, item: &[u8]) -> Result<(), PublishError> {
+    pub(in crate::service::group) fn publish_item(
+        &self,
+        formats: &Formats,
+        item: &[u8],
+    ) -> Result<(), PublishError> {
         let hub = self.check(item)?;
         hub.publish(&self.core, self.name(), formats, item)?;
         if !hub.early_copies.hold(self, formats, item) {
@@ -88,21 +80,7 @@ impl Context {
         self.publish_with(group, |item| item::encode(message, item).cloned())
     }
 
-    /// Like [`publish`](Self::publish), but sends an already encoded message.
-    ///
-    /// # Errors
-    ///
-    /// Returns the errors of [`Group::publish_encoded`]. Nothing was sent.
-    pub fn publish_encoded(
-        &self,
-        group: &str,
-        wire_name: &str,
-        payload: &[u8],
-    ) -> Result<(), PublishError> {
-        self.publish_with(group, |item| item::wrap(wire_name, payload, item))
-    }
-
-    fn publish_with(
+    pub(in crate::service::group) fn publish_with(
         &self,
         group: &str,
         encode: impl FnOnce(&mut Vec<u8>) -> Result<Formats, TellError>,

@@ -1,5 +1,6 @@
 //! The collections of an entity whose handler runs in another language.
 
+use std::any::TypeId;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -8,18 +9,41 @@ use super::RowPage;
 use super::rows::{declared, set_op};
 use crate::format::Usage;
 use crate::node::core::Core;
-use crate::node::{Context, EffectError, Encoded};
+use crate::node::{Actor, Context, EffectError, Encoded};
+use crate::service::entity::api::builder::EntitiesBuilder;
 use crate::service::entity::api::effects::push_effect;
 use crate::service::entity::pdu::rows::sealed::Encode;
 use crate::service::entity::pdu::rows::{RowId, Span};
 use crate::service::entity::pdu::to_untyped;
-use crate::service::entity::storage::collections::RowView;
+use crate::service::entity::storage::collections::{DeclaredCollection, RowView, Verification};
 use crate::service::entity::storage::persistence::Writes;
 use crate::store::EncodedState;
 
+/// The option of an [`EntitiesBuilder`] for collections without Rust types.
+pub trait EntitiesBuilderExt: Sized {
+    /// Like [`collection`](EntitiesBuilder::collection), for values without a Rust type. Handlers
+    /// use the collection through [`EncodedRows`].
+    fn collection_encoded<I: RowId>(self, name: &str) -> Self;
+}
+
+impl<T: Send + 'static, A: Actor<T>> EntitiesBuilderExt for EntitiesBuilder<T, A> {
+    fn collection_encoded<I: RowId>(mut self, name: &str) -> Self {
+        self.options.add_collection(DeclaredCollection {
+            name: name.into(),
+            id_type: I::TYPE,
+            verification: Verification::default(),
+            value_type: TypeId::of::<Encoded>(),
+            transcode: |_, _, _| None,
+            #[cfg(feature = "admin")]
+            json_name: "json:".to_owned(),
+        });
+        self
+    }
+}
+
 /// Like [`Rows`](crate::entity::Rows), for the
-/// [encoded collections](crate::entity::EntitiesBuilder::collection_encoded) of one turn. Created
-/// by [`Context::rows_encoded`].
+/// [encoded collections](EntitiesBuilderExt::collection_encoded) of one turn. Created
+/// by [`ContextExt::rows_encoded`](crate::service::entity::encoded::ContextExt::rows_encoded).
 ///
 /// The value does not borrow the context, so code outside the entity's task can use it. It collects
 /// the changes until [`stage`](Self::stage) is called.
@@ -30,17 +54,13 @@ pub struct EncodedRows {
     changes: Mutex<Writes>,
 }
 
-impl Context {
-    /// Returns the access to this entity's encoded collections, or `None` if the kind has no
-    /// collections.
-    pub fn rows_encoded(&mut self) -> Option<EncodedRows> {
-        let view = self.row_view("").ok()?;
-        let core = Arc::clone(self.core());
-        Some(EncodedRows { core, turn: view.current_turn(), view, changes: Mutex::default() })
-    }
-}
-
 impl EncodedRows {
+    pub(in crate::service::entity::api) fn new(cx: &mut Context) -> Option<Self> {
+        let view = cx.row_view("").ok()?;
+        let core = Arc::clone(cx.core());
+        Some(Self { core, turn: view.current_turn(), view, changes: Mutex::default() })
+    }
+
     /// Adds or replaces a row, or removes it if `value` is `None`.
     ///
     /// # Errors
@@ -92,7 +112,7 @@ impl EncodedRows {
     }
 
     /// Adds the changes to the effects of the turn. If the entity has no stored state yet, the
-    /// turn must also supply the [index values](Context::set_index_values) of its state.
+    /// turn must also supply the index values of its state.
     ///
     /// # Errors
     ///

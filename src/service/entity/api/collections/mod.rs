@@ -8,12 +8,12 @@ use std::any::TypeId;
 use std::fmt;
 use std::marker::PhantomData;
 
-pub use self::encoded::EncodedRows;
+pub use self::encoded::{EncodedRows, EntitiesBuilderExt};
 pub use self::rows::Rows;
 use super::builder::EntitiesBuilder;
 use super::start::KindOptions;
 use crate::codec::{DecodeError, RemoteMessage};
-use crate::node::{Actor, Encoded};
+use crate::node::Actor;
 use crate::service::entity::pdu::rows::RowId;
 use crate::service::entity::runtime::factory::transcode;
 use crate::service::entity::storage::collections::{
@@ -148,21 +148,6 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
             transcode: transcode::<V>,
             #[cfg(feature = "admin")]
             json_name: ["json:", V::MANIFEST].concat(),
-        });
-        self
-    }
-
-    /// Like [`collection`](Self::collection), for values without a Rust type. Handlers use the
-    /// collection through [`EncodedRows`].
-    pub fn collection_encoded<I: RowId>(mut self, name: &str) -> Self {
-        self.options.add_collection(DeclaredCollection {
-            name: name.into(),
-            id_type: I::TYPE,
-            verification: Verification::default(),
-            value_type: TypeId::of::<Encoded>(),
-            transcode: |_, _, _| None,
-            #[cfg(feature = "admin")]
-            json_name: "json:".to_owned(),
         });
         self
     }

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use super::{Collection, RowPage};
 use crate::codec::RemoteMessage;
-use crate::node::Encoded;
 use crate::service::entity::api::reads::Decode;
 use crate::service::entity::api::typed::{PersistentEntity, TypedEntityRef};
 use crate::service::entity::error::ReadError;
@@ -37,23 +36,7 @@ impl EntityRef {
         self.read_rows_with(collection.name, span, wire_names::<V>(), Payload::decode, wait).await
     }
 
-    /// Like [`read_rows`](Self::read_rows), but returns the values as
-    /// [`read_encoded`](Self::read_encoded) does.
-    ///
-    /// # Errors
-    ///
-    /// Returns the same errors as `read_rows`.
-    pub async fn read_rows_encoded<I: RowId>(
-        &self,
-        collection: &str,
-        span: Span<I>,
-        accepted: Vec<String>,
-        wait: Duration,
-    ) -> Result<RowPage<I, Encoded>, ReadError> {
-        self.read_rows_with(collection, span, accepted, Payload::to_encoded, wait).await
-    }
-
-    async fn read_rows_with<I: RowId, V>(
+    pub(in crate::service::entity::api) async fn read_rows_with<I: RowId, V>(
         &self,
         collection: &str,
         span: Span<I>,

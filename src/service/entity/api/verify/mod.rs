@@ -1,6 +1,7 @@
 //! Checking, before a deployment, that a build can decode the stored data of a kind.
 
 mod checker;
+mod encoded;
 mod report;
 mod types;
 
@@ -8,9 +9,10 @@ use std::any::{TypeId, type_name};
 use std::pin::Pin;
 
 use self::checker::Checker;
+pub use self::encoded::{StoreExt, VerifyBuilderExt};
 pub use self::report::{StoredRole, TypeCount, VerifyFailure, VerifyFault, VerifyReport};
 pub use self::types::Verdict;
-use self::types::{CollectionType, Types, check_untyped, decode};
+use self::types::{CollectionType, Types, decode};
 use super::collections::Collection;
 use super::tasks::Task;
 use super::typed::PersistentEntity;
@@ -101,19 +103,6 @@ impl Store {
             registry: None,
         }
     }
-
-    /// Like [`verify`](Self::verify), for a kind without Rust types.
-    ///
-    /// `check` receives the role, the wire name and the bytes of each value, and may block.
-    pub fn verify_with(
-        &self,
-        kind: &str,
-        check: impl Fn(StoredRole, &str, &[u8]) -> Verdict + Send + Sync + 'static,
-    ) -> VerifyBuilder {
-        let mut builder = self.verify_kind::<()>(kind);
-        builder.types.untyped = Some(Box::new(check));
-        builder
-    }
 }
 
 impl VerifyBuilder {
@@ -158,23 +147,6 @@ impl VerifyBuilder {
             check: Box::new(|registry, format, bytes| {
                 let decoded = decode::<V>(registry, StoredRole::Row, format, bytes);
                 Some(decoded.map(|(_, remarks)| remarks))
-            }),
-        });
-        self
-    }
-
-    /// Like [`collection`](Self::collection), for values without a Rust type. `check` receives the
-    /// wire name and the bytes of each value, and may block.
-    pub fn collection_encoded<I: RowId>(
-        mut self,
-        name: &str,
-        check: impl Fn(&str, &[u8]) -> Verdict + Send + Sync + 'static,
-    ) -> Self {
-        self.types.collections.push(CollectionType {
-            name: name.to_owned(),
-            id_type: I::TYPE,
-            check: Box::new(move |registry, format, bytes| {
-                check_untyped(registry, StoredRole::Row, format, bytes, &check)
             }),
         });
         self

@@ -12,7 +12,7 @@ use crate::service::entity::pdu::rows::IdType;
 use crate::service::entity::runtime::turns::indexes::{Index, check_values};
 use crate::store::transfer::scan::ScannedRow;
 
-/// The result of checking one value for [`Store::verify_with`](crate::Store::verify_with).
+/// The result of checking one value for [`verify_with`](super::StoreExt::verify_with).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Verdict {

@@ -1,29 +1,26 @@
-//! Untyped entities, whose states and messages stay encoded. Language bindings build on them.
+//! The hosting of entities whose states and messages stay encoded.
 
 use std::any::{Any, TypeId};
 use std::future::Future;
 use std::sync::Arc;
 
-use super::builder::EntitiesBuilder;
-use crate::diagnostic::Code;
 use crate::format::Usage;
 use crate::node::core::Core;
-use crate::node::gate::{Gate, Pass};
 use crate::node::mailbox::received;
 use crate::node::{Actor, Context, Encoded, Node, Received};
-use crate::service::entity::error::report;
+use crate::service::entity::api::builder::EntitiesBuilder;
 use crate::service::entity::host::inbox::{Inbox, InboxTarget};
 use crate::service::entity::pdu::to_untyped;
 use crate::service::entity::runtime::conversion::{Convert, ConvertRows, Loaded};
 use crate::service::entity::runtime::factory::{EntityFactory, StateCodec};
 use crate::service::entity::runtime::turns::indexes::Index;
 use crate::service::entity::runtime::turns::indexes::MAX_VALUES;
-use crate::service::entity::runtime::{AnyActor, Message, Slot, Wrap, untimed};
+use crate::service::entity::runtime::{AnyActor, Message, Slot, Wrap};
 
 /// The handler of an entity kind whose states and messages have no Rust types.
 ///
 /// One value handles all entities of the kind on a node, so calls for different keys run
-/// concurrently. Start the kind with [`Node::entities_encoded`].
+/// concurrently. Start the kind with [`entities_encoded`].
 pub trait EncodedEntity: Send + Sync + 'static {
     /// Handles a message as one turn, like
     /// [`PersistentEntity::handle`](crate::entity::PersistentEntity).
@@ -44,7 +41,8 @@ pub trait EncodedEntity: Send + Sync + 'static {
     }
 
     /// Returns the names of the kind's indexes. Their values come from
-    /// [`Context::set_index_values`] and [`convert_states`](Self::convert_states).
+    /// [`set_index_values`](super::ContextExt::set_index_values) and
+    /// [`convert_states`](Self::convert_states).
     fn index_names(&self) -> Vec<String> {
         Vec::new()
     }
@@ -90,60 +88,6 @@ impl From<Encoded> for EncodedState {
     }
 }
 
-/// Tells code outside an entity's task when the entity is suspended, because its node has no
-/// failover lease. Created by [`Context::lease_gate`].
-#[derive(Debug, Clone)]
-pub struct LeaseGate {
-    gate: Arc<Gate>,
-    pass: Pass,
-}
-
-impl Context {
-    /// Returns a handle for suspending a handler that runs outside this task, such as in another
-    /// language. That code must also stop when the future of the current turn is dropped.
-    #[must_use]
-    pub fn lease_gate(&self) -> LeaseGate {
-        let gate = Arc::clone(&self.core().gate);
-        LeaseGate { pass: gate.pass(), gate }
-    }
-
-    /// Returns a future that waits for a resource, such as a free thread, outside the
-    /// [`turn_timeout`](EntitiesBuilder::turn_timeout). After a wait, the timeout starts anew.
-    pub fn untimed<F: Future>(&self, wait: F) -> impl Future<Output = F::Output> + use<F> {
-        untimed(wait)
-    }
-
-    /// Supplies the values of the new state, for each of the
-    /// [`index_names`](EncodedEntity::index_names). A turn of an [`EncodedEntity`] with indexes
-    /// fails if it changes the state without this call.
-    pub fn set_index_values(&mut self, values: Vec<Vec<String>>) {
-        self.staged().index_values = Some(values.into());
-    }
-
-    /// Raises the diagnostic `entity.rows_overlooked`, because the handler has listed a page of the
-    /// collection and has ignored the rows that it could not decode.
-    pub fn report_overlooked_rows(&self, collection: &str) {
-        if let Some(entity) = self.entity() {
-            let message = "a turn has ignored the undecodable rows of a page";
-            let detail = format!("collection `{collection}`");
-            report(self.core(), &entity.kind, Code::EntityRowsOverlooked, message, detail);
-        }
-    }
-}
-
-impl LeaseGate {
-    /// Returns whether the entity may run now. After an eviction, the gate stays closed.
-    #[must_use]
-    pub fn is_open(&self) -> bool {
-        self.gate.is_open(self.pass)
-    }
-
-    /// Waits until the gate is open. This method is cancel safe.
-    pub async fn opened(&self) {
-        self.gate.opened(self.pass).await;
-    }
-}
-
 /// The actor that runs an [`EncodedEntity`].
 struct Hosted<H> {
     state: EncodedState,
@@ -152,47 +96,44 @@ struct Hosted<H> {
     handler: Arc<H>,
 }
 
-impl Node {
-    /// Returns a builder for a kind of entities that accept the messages with these wire names in
-    /// encoded form. A new entity starts with the state `initial`.
-    ///
-    /// The names must be in the node's registry; see
-    /// [`CodecRegistry::with_names`](crate::codec::CodecRegistry::with_names). Turns roll back on
-    /// errors and share commits, as for a [`PersistentEntity`](crate::entity::PersistentEntity).
-    pub fn entities_encoded<H: EncodedEntity>(
-        &self,
-        kind: &str,
-        initial: Encoded,
-        wire_names: Vec<String>,
-        handler: H,
-    ) -> EntitiesBuilder<Received, impl Actor<Received> + use<H>> {
-        let handler = Arc::new(handler);
-        let index_names = handler.index_names();
-        let codec = Some(state_codec(&handler, &initial));
-        let convert_rows = Some(row_converter(Arc::clone(&handler)));
-        let new = move |_| Hosted::new(&handler, initial.clone());
-        let factory =
-            EntityFactory { codec, convert_rows, ..EntityFactory::new::<Received, _>(new) };
-        let accept = move |target: &InboxTarget| {
-            let wrap: Wrap<Received, Received> = Arc::new(|message| {
-                Message::Native(message, |_, message| {
-                    Ok(Encoded { wire_name: message.wire_name(), payload: message.payload.clone() })
-                })
-            });
-            target.runtime.accept_encoded(wire_names.clone(), Slot::boxing(&wrap));
-            received::acceptor(wire_names, Arc::new(Inbox { target: target.clone(), wrap }))
+/// Returns a builder for a kind of entities that accept the messages with these wire names in
+/// encoded form. A new entity starts with the state `initial`.
+///
+/// The names must be in the node's registry; see
+/// [`CodecRegistry::with_names`](crate::codec::CodecRegistry::with_names). Turns roll back on
+/// errors and share commits, as for a [`PersistentEntity`](crate::entity::PersistentEntity).
+pub fn entities_encoded<H: EncodedEntity>(
+    node: &Node,
+    kind: &str,
+    initial: Encoded,
+    wire_names: Vec<String>,
+    handler: H,
+) -> EntitiesBuilder<Received, impl Actor<Received> + use<H>> {
+    let handler = Arc::new(handler);
+    let index_names = handler.index_names();
+    let codec = Some(state_codec(&handler, &initial));
+    let convert_rows = Some(row_converter(Arc::clone(&handler)));
+    let new = move |_| Hosted::new(&handler, initial.clone());
+    let factory = EntityFactory { codec, convert_rows, ..EntityFactory::new::<Received, _>(new) };
+    let accept = move |target: &InboxTarget| {
+        let wrap: Wrap<Received, Received> = Arc::new(|message| {
+            Message::Native(message, |_, message| {
+                Ok(Encoded { wire_name: message.wire_name(), payload: message.payload.clone() })
+            })
+        });
+        target.runtime.accept_encoded(wire_names.clone(), Slot::boxing(&wrap));
+        received::acceptor(wire_names, Arc::new(Inbox { target: target.clone(), wrap }))
+    };
+    let mut builder = EntitiesBuilder::<_, Hosted<H>>::with_defaults(node, kind, factory);
+    builder.options.accepted.push((TypeId::of::<Received>(), Box::new(accept)));
+    for (place, name) in index_names.into_iter().enumerate() {
+        let values = move |state: &dyn Any| {
+            state.downcast_ref::<EncodedState>()?.index_values.get(place)?.clone()
         };
-        let mut builder = EntitiesBuilder::<_, Hosted<H>>::with_defaults(self, kind, factory);
-        builder.options.accepted.push((TypeId::of::<Received>(), Box::new(accept)));
-        for (place, name) in index_names.into_iter().enumerate() {
-            let values = move |state: &dyn Any| {
-                state.downcast_ref::<EncodedState>()?.index_values.get(place)?.clone()
-            };
-            let index = Index { name: name.into(), values: Box::new(values) };
-            builder.options.add_index(index, TypeId::of::<EncodedState>(), "EncodedState");
-        }
-        builder.rollback_on_error().group_commit()
+        let index = Index { name: name.into(), values: Box::new(values) };
+        builder.options.add_index(index, TypeId::of::<EncodedState>(), "EncodedState");
     }
+    builder.rollback_on_error().group_commit()
 }
 
 impl<H> Hosted<H> {
