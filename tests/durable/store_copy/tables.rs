@@ -11,13 +11,15 @@ use crate::fixtures::Backend;
 /// omits the rows of dropped generations.
 const NOT_COPIED: &str = "('about', 'formats', 'batches', 'leases', 'nodes', 'dropped')";
 /// A selection, because each round trip creates two databases.
-const GOLDEN: [&str; 6] = [
+const GOLDEN: [&str; 8] = [
     "postgres-2.sql",
     "postgres-2-pending.sql",
     "postgres-2-schemas.sql",
+    "postgres-2-tasks.sql",
     "store-2-gaps.lz4",
     "store-2-schemas.lz4",
     "store-4.lz4",
+    "store-6-tasks.lz4",
 ];
 
 fn has_word(text: &str, word: &str) -> bool {

@@ -2,6 +2,8 @@
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 mod cancellations;
+mod stored;
+mod workshop;
 
 use std::collections::BTreeMap;
 use std::future::pending;
