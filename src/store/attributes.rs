@@ -6,20 +6,18 @@
 //! json:shop.v1.Charge @own @token=<32 hexadecimal digits> @trace=<bytes in hexadecimal>
 //! ```
 //!
-//! Earlier releases skip the words that they do not know, so the attributes need no new table or
-//! format version, which would prevent a rollback. Such a release may drop those words when it
-//! updates a row in a file.
+//! A reader skips the words that it does not know, so a new attribute needs no new table or format
+//! version, which would prevent a rollback.
 //!
 //! A format with a layout is written without it, and again in full as `@format=…`. A reminder that
-//! is set again after an upgrade or a rollback thus still counts as the same message. For the same
-//! reason, `@format=…` has neither the word `!exact` nor the texts of layouts, which follow as
-//! `@exact` and `@layout=<hash>=<text>`.
+//! is set again thus still counts as the same message as a row that was stored without a layout.
+//! For the same reason, `@format=…` has neither the word `!exact` nor the texts of layouts, which
+//! follow as `@exact` and `@layout=<hash>=<text>`.
 //!
-//! A message with a fallback format begins with that format, which is all that earlier releases
-//! read. Its own format follows as `@actual=…`.
+//! A stored task with a limit may begin with the format of a request, and name its own format as
+//! `@actual=…`. That attribute is only read.
 
 use std::fmt::Write;
-use std::mem;
 
 use crate::codec::format::{
     add_layout_texts, parse, remove_layout_texts, with_exact, without_exact, without_layouts,
@@ -34,18 +32,13 @@ pub(crate) struct Attributes {
     pub(crate) token: Option<u128>,
     /// The sender's trace context, or nothing.
     pub(crate) trace: Vec<u8>,
-    /// The format that earlier releases read instead of the message's own. Neither format may
-    /// contain a space.
-    pub(crate) fallback_format: Option<String>,
 }
 
 impl Attributes {
     /// Returns `format` followed by the attributes.
     pub(super) fn append_to(&self, format: &str) -> String {
         let mut text = without_layouts(format).into_owned();
-        if let Some(fallback) = &self.fallback_format {
-            text = format!("{fallback} @actual={format}");
-        } else if text != format {
+        if text != format {
             _ = write!(text, " @format={}", compared_format(format).replace(' ', SPACE));
             text.extend(parse(format).any(|written| written.is_exact).then_some(" @exact"));
             for (hash, layout) in parse(format).filter_map(|it| it.layout_hash.zip(it.layout_text))
@@ -69,9 +62,7 @@ impl Attributes {
         for word in words {
             match word.split_once('=').unwrap_or((word, "")) {
                 ("format", whole) => format = whole.replace(SPACE, " "),
-                ("actual", actual) => {
-                    attributes.fallback_format = Some(mem::replace(&mut format, actual.to_owned()));
-                }
+                ("actual", actual) => actual.clone_into(&mut format),
                 ("exact", _) => format = with_exact(&format),
                 ("layout", layout) => format = with_layout(&format, layout),
                 ("own", _) => attributes.is_own = true,
@@ -84,7 +75,7 @@ impl Attributes {
     }
 }
 
-/// Returns the part of a message's format that all releases with layouts write alike.
+/// Returns the part of a message's format that decides whether two messages are the same.
 pub(super) fn compared_format(format: &str) -> String {
     without_exact(&remove_layout_texts(format, |_, _| true)).into_owned()
 }
@@ -108,30 +99,25 @@ mod tests {
     #[test]
     fn attributes_round_trip_and_do_not_disturb_the_format() {
         let format = "bincode:tellwire.v1.u8 0000000000000001";
-        let attributes =
-            Attributes { is_own: true, token: Some(7), trace: vec![0, 255], fallback_format: None };
+        let attributes = Attributes { is_own: true, token: Some(7), trace: vec![0, 255] };
         let text = attributes.append_to(format);
         assert_eq!(text, format!("{format} @own @token={:032x} @trace=00ff", 7));
         assert_eq!(Attributes::split(&format!("{text} @later=1")), (format.to_owned(), attributes));
         assert_eq!(Attributes::default().append_to(format), format);
 
-        // Earlier releases pass the whole text to the decoder.
         let registry = CodecRegistry::from_tables(&[]).unwrap();
         assert_eq!(format::decode::<u8>(&registry, &text, &[5]), Ok(5));
     }
 
     #[test]
-    fn fallback_format_comes_first_and_round_trips() {
-        let fallback_format = Some("bincode:a.v1.Old".to_owned());
-        let attributes = Attributes { fallback_format, ..Attributes::default() };
-        let text = attributes.append_to("bincode:a.v1.New");
-        assert_eq!(text, "bincode:a.v1.Old @actual=bincode:a.v1.New");
-        assert_eq!(Attributes::split(&text), ("bincode:a.v1.New".to_owned(), attributes));
+    fn actual_format_replaces_the_first_format() {
+        let (format, attributes) = Attributes::split("bincode:a.v1.Old @actual=bincode:a.v1.New");
+        assert_eq!(attributes.append_to(&format), "bincode:a.v1.New");
     }
 
     #[test]
     fn exact_and_layout_texts_stay_outside_the_compared_format() {
-        let released = "bincode:a.v1.A @format=bincode:a.v1.A;~0000000000000002;!evolve";
+        let compared = "bincode:a.v1.A @format=bincode:a.v1.A;~0000000000000002;!evolve";
         for (format, rest) in [
             ("bincode:a.v1.A ~0000000000000002 !evolve", ""),
             ("bincode:a.v1.A ~0000000000000002 !exact !evolve", " @exact"),
@@ -141,7 +127,7 @@ mod tests {
             ),
         ] {
             let text = Attributes::default().append_to(format);
-            assert_eq!(text, format!("{released}{rest}"));
+            assert_eq!(text, format!("{compared}{rest}"));
             assert_eq!(Attributes::split(&text).0, format);
         }
     }
