@@ -1,32 +1,31 @@
 //! Tests of the storage formats of stored messages: golden files, backups, restores and migrations.
 //!
-//! If `WRITE_GOLDEN` is set, the two tests whose names start with `golden` write their files first.
-//! Never replace the file of a released format; add a new file instead.
+//! The golden files hold the rows of [`fill`], overdue, in formats that are no longer written.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
+use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
-use std::{env, fs};
 
-use redb::{ReadableTable, TableDefinition};
+use redb::{ReadableTable, TableDefinition, TableHandle};
 use tellwire::Node;
 use tellwire::event::Reason;
 use tellwire::journal::{Retention, Store};
 use tellwire::node::Context;
-use tellwire::settings::Preset;
-use tellwire::testkit::{Postgres, TestClock};
+use tellwire::testkit::Postgres;
 use tellwire::time::Schedule;
-use tellwire::transport::InProcessNetwork;
 
 use crate::fixtures::{Backend, WAIT, eventually, single_node};
 
 const GOLDEN_FILE: &str = "tests/golden/store-3.lz4";
 const GOLDEN_DUMP: &str = "tests/golden/postgres-2-pending.sql";
-/// A dump of a released version, which has no stored messages.
-const RELEASED_DUMP: &str = "tests/golden/postgres-2.sql";
+/// A dump from before the first migration, which has no stored messages.
+const UNMIGRATED_DUMP: &str = "tests/golden/postgres-2.sql";
 
+/// The format version of every file that has been opened for writing.
+const FORMAT: u32 = 6;
 /// The keys that receive posts.
 const RECEIVERS: [&str; 6] = ["ada", "bob", "eve", "Łukasz", "back\\slash", "nul\0"];
 /// The number of shards with which the golden files were written.
@@ -39,55 +38,47 @@ type HandlerResult = Result<(), Box<dyn std::error::Error + Send + Sync>>;
 
 #[tokio::test]
 async fn golden_file_delivers_each_row_once() {
-    if env::var_os("WRITE_GOLDEN").is_some() {
-        // The rows must be overdue on every machine that reads the file.
-        let clock = TestClock::new(SystemTime::UNIX_EPOCH + 3 * DECADE);
-        let builder = Node::builder("Test").preset(Preset::Local).wall_clock(&clock);
-        let builder = builder.transport(InProcessNetwork::new()).listen("mem://node:1");
-        let node = builder.start().await.unwrap();
-        node.cluster().join([node.address()]).await.unwrap();
-        let backend = Backend::file();
-        fill(node, &backend).await;
-        drop(backend.open().await);
-        let bytes = fs::read(path(&backend)).unwrap();
-        fs::write(GOLDEN_FILE, lz4_flex::compress_prepend_size(&bytes)).unwrap();
-    }
-    let backend = unpack(GOLDEN_FILE);
-    assert_eq!(format_version(&backend).await, 3);
-    check_delivery(&backend, SHARDS).await;
+    check_delivery(&unpack(GOLDEN_FILE), SHARDS).await;
 }
 
 #[tokio::test]
 async fn golden_dump_delivers_each_row_once() {
     let Some(backend) = Backend::database() else { return };
-    if env::var_os("WRITE_GOLDEN").is_some() {
-        fill(single_node().await, &backend).await;
-        make_overdue(&backend);
-        // The dump pins the table and its rows. The migration creates the current functions.
-        backend.sql("DROP FUNCTION tellwire.due_keys_3, tellwire.due_rows_3");
-        let Backend::Database { server, url } = &backend else { unreachable!() };
-        fs::write(GOLDEN_DUMP, dump(server, url, &[])).unwrap();
-        backend.sql("DROP SCHEMA tellwire CASCADE");
-    }
     load_golden_dump(&backend);
     check_delivery(&backend, SHARDS).await;
-    // Released versions refuse to start on a higher schema version.
+    // The released version refuses to start on a higher schema version.
     let version = backend.sql("SELECT value FROM tellwire.about WHERE name = 'version'");
     assert_eq!(version.unwrap(), "2");
 }
 
 #[tokio::test]
-async fn file_stays_at_format_2_until_a_message_is_stored() {
-    for backend in [Backend::file(), unpack("tests/golden/store-2-entities.lz4")] {
-        for (command, version) in [("note", 2), ("cancel", 2), ("post", 3)] {
-            let node = single_node().await;
-            let store = backend.open().await;
-            let owners = node.entities_with("owner", String::new(), handle);
-            owners.shards(SHARDS).persist_in(&store).start().unwrap();
-            eventually(async || ask(&node, "owner", "ada", command).await).await;
-            node.shutdown(WAIT).await;
-            drop((node, store));
-            assert_eq!(format_version(&backend).await, version, "after `{command}`");
+async fn new_file_and_copy_have_the_current_format_but_no_unused_tables() {
+    let [new, copy] = [(); 2].map(|()| Backend::file());
+    drop(new.open().await);
+    unpack("tests/golden/store-1.lz4").open().await.copy_to(&copy.open().await).await.unwrap();
+    assert_eq!(format_version(&copy).await, FORMAT);
+    assert_eq!(format_version(&new).await, FORMAT);
+    assert!(!tables(&open_database(&new).await).contains(&"pending".to_owned()));
+}
+
+#[tokio::test]
+async fn only_a_writable_open_raises_the_format_of_an_old_file() {
+    for format in 1..FORMAT {
+        let backend = unpack(&format!("tests/golden/store-{format}.lz4"));
+        let original = fs::read(path(&backend)).unwrap();
+        let source = Store::open_read_only(path(&backend)).unwrap();
+        source.verify_kind::<String>("owner").await.unwrap();
+        source.copy_to(&Store::in_memory()).await.unwrap();
+        drop(source);
+        assert!(fs::read(path(&backend)).unwrap() == original, "format {format}");
+        let before = open_copy(&backend);
+        assert_eq!(stored_version(&before), format);
+
+        drop(backend.open().await);
+        let after = open_database(&backend).await;
+        assert_eq!(stored_version(&after), FORMAT);
+        for table in ["pending", "receipts", "indexes", "rows"].map(String::from) {
+            assert_eq!(tables(&after).contains(&table), tables(&before).contains(&table));
         }
     }
 }
@@ -97,7 +88,7 @@ async fn backup_keeps_all_rows_and_the_format() {
     let original = unpack(GOLDEN_FILE);
     let backup = Backend::file();
     original.open().await.back_up(path(&backup)).await.unwrap();
-    assert_eq!(format_version(&backup).await, 3);
+    assert_eq!(format_version(&backup).await, FORMAT);
     check_delivery(&backup, SHARDS).await;
 }
 
@@ -116,7 +107,7 @@ async fn compaction_keeps_all_rows_and_the_format() {
     node.shutdown(WAIT).await;
     drop((node, bulk));
 
-    assert_eq!(format_version(&backend).await, 3);
+    assert_eq!(format_version(&backend).await, FORMAT);
     check_delivery(&backend, SHARDS).await;
 }
 
@@ -135,7 +126,7 @@ async fn restoring_an_older_dump_does_not_revive_rows() {
     let Some(backend) = Backend::database() else { return };
     let Backend::Database { server, .. } = &backend else { unreachable!() };
     let older = server.database().unwrap();
-    server.run(&older, &fs::read_to_string(RELEASED_DUMP).unwrap()).unwrap();
+    server.run(&older, &fs::read_to_string(UNMIGRATED_DUMP).unwrap()).unwrap();
     let restore = dump(server, &older, &["--clean", "--if-exists"]);
     // These statements fail while the schema has other objects, and `psql` then continues.
     let lines = restore.lines().filter(|line| !line.ends_with("SCHEMA IF EXISTS tellwire;"));
@@ -160,7 +151,7 @@ async fn role_with_the_documented_grants_uses_stored_messages_after_the_owner_ha
         ALTER DEFAULT PRIVILEGES FOR ROLE shop REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC";
     server.run(&server.url("postgres", "postgres"), roles).unwrap();
     let owner = server.url("shop", "postgres");
-    server.run(&owner, &fs::read_to_string(RELEASED_DUMP).unwrap()).unwrap();
+    server.run(&owner, &fs::read_to_string(UNMIGRATED_DUMP).unwrap()).unwrap();
     let grants = "GRANT USAGE ON SCHEMA tellwire TO billing; \
         GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA tellwire TO billing; \
         GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA tellwire TO billing";
@@ -305,8 +296,16 @@ async fn rows(backend: &Backend) -> Vec<Row> {
 }
 
 pub(crate) async fn format_version(backend: &Backend) -> u32 {
+    stored_version(&open_database(backend).await)
+}
+
+fn tables(database: &redb::Database) -> Vec<String> {
+    let read = database.begin_read().unwrap();
+    read.list_tables().unwrap().map(|table| table.name().to_owned()).collect()
+}
+
+fn stored_version(database: &redb::Database) -> u32 {
     const ABOUT: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("about");
-    let database = open_database(backend).await;
     let about = database.begin_read().unwrap().open_table(ABOUT).unwrap();
     u32::from_le_bytes(about.get("version").unwrap().unwrap().value().try_into().unwrap())
 }
@@ -314,6 +313,10 @@ pub(crate) async fn format_version(backend: &Backend) -> u32 {
 /// Opens a copy of a file store with redb, once the store has been closed.
 async fn open_database(backend: &Backend) -> redb::Database {
     drop(backend.open().await);
+    open_copy(backend)
+}
+
+fn open_copy(backend: &Backend) -> redb::Database {
     let mut copy = tempfile::tempfile().unwrap();
     std::io::copy(&mut fs::File::open(path(backend)).unwrap(), &mut copy).unwrap();
     redb::Builder::new().create_file(copy).unwrap()

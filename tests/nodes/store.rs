@@ -57,20 +57,13 @@ async fn numbers(node: &Node, store: &Store) -> Vec<u64> {
 }
 
 /// There is a golden file for every format version, compressed because most of the file is empty.
-/// If `WRITE_GOLDEN` is set, the test writes the file of format 2. The file of format 3 is tested
-/// in `tests/durable/formats.rs`.
+/// The files of formats 3 and later are tested in `tests/durable`.
 #[tokio::test]
 async fn stores_of_all_formats_can_be_opened() {
     let folder = tempfile::tempdir().unwrap();
     let golden = |format| PathBuf::from(format!("tests/golden/store-{format}.lz4"));
-    if std::env::var_os("WRITE_GOLDEN").is_some() {
-        let path = folder.path().join("new");
-        fill(&path).await;
-        let packed = lz4_flex::compress_prepend_size(&fs::read(path).unwrap());
-        fs::write(golden(BASE_FORMAT), packed).unwrap();
-    }
     let node = node().await;
-    for format in 1..=BASE_FORMAT {
+    for format in 1..=2 {
         let path = folder.path().join(format!("store-{format}"));
         let bytes = fs::read(golden(format)).unwrap();
         fs::write(&path, lz4_flex::decompress_size_prepended(&bytes).unwrap()).unwrap();
@@ -479,7 +472,5 @@ async fn records_are_retained_as_soon_as_follower_starts() {
     .await;
 }
 
-/// The format of a file that has never held a stored message.
-const BASE_FORMAT: u8 = 2;
 /// The newest store format that this version can open.
 const CURRENT_FORMAT: u8 = 6;

@@ -136,10 +136,6 @@ async fn edits_and_a_build_without_the_collection_keep_rows() {
 async fn golden_file_keeps_rows() {
     const GOLDEN: &str = "tests/golden/store-6.lz4";
     let fresh = Backend::file();
-    let host = Host::start(&fresh).await;
-    host.run(&[Step::Count, Step::Remove(0), ALL]).await;
-    host.stop().await;
-    assert!(format_version(&fresh).await < 6, "only a row raises the format");
     fill(&fresh).await;
     assert_eq!(format_version(&fresh).await, 6);
     if env::var_os("WRITE_GOLDEN").is_some() {

@@ -12,7 +12,6 @@ use super::bank::{Bank, Options, SECOND, Site};
 use super::indexes::{indexed, keys};
 use crate::deployments::set_server_offset;
 use crate::fixtures::{Backend, WAIT, eventually, single_node};
-use crate::formats::format_version;
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -81,16 +80,6 @@ async fn host_that_starts_after_a_step_ignores_it_too() {
     pass(&bank, DAY).await;
     sleep(10 * MINUTE).await;
     assert_eq!(pay(&bank, "id").await, 2);
-}
-
-#[tokio::test(start_paused = true)]
-async fn step_does_not_raise_the_format_of_a_file_without_replies() {
-    let bank = bank_in_file().await;
-    bank.clock.step_ahead(STEP);
-    sleep(10 * MINUTE).await;
-    let backup = Backend::file();
-    bank.store().await.back_up(crate::formats::path(&backup)).await.unwrap();
-    assert_eq!(format_version(&backup).await, 2);
 }
 
 #[tokio::test]

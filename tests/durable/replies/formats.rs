@@ -1,6 +1,6 @@
 //! The stored formats of receipts, requests, tasks and outcomes.
 //!
-//! If `WRITE_GOLDEN` is set, the tests whose names start with `golden` write their files first.
+//! If `WRITE_GOLDEN` is set, the test of the golden dump writes its file first.
 
 use std::{env, fs};
 
@@ -10,24 +10,16 @@ use super::account::Step::{Add, CancelAll, Gate, Post, Request, Start};
 use super::account::{Account, Probe, Steps};
 use super::bank::{Bank, Options, SECOND, Site, start_kinds};
 use crate::fixtures::{Backend, WAIT, eventually, single_node};
-use crate::formats::{dump, format_version, path, unpack};
+use crate::formats::{dump, path, unpack};
 
 const GOLDEN_FILE: &str = "tests/golden/store-4.lz4";
 const GOLDEN_DUMP: &str = "tests/golden/postgres-2-receipts.sql";
 
 #[tokio::test]
 async fn golden_file_and_its_backup_keep_receipts_and_requests() {
-    let fresh = Backend::file();
-    fill(&fresh).await;
-    assert_eq!(format_version(&fresh).await, 4, "a later post must not lower the format");
-    if env::var_os("WRITE_GOLDEN").is_some() {
-        let bytes = fs::read(path(&fresh)).unwrap();
-        fs::write(GOLDEN_FILE, lz4_flex::compress_prepend_size(&bytes)).unwrap();
-    }
     let golden = unpack(GOLDEN_FILE);
     let backup = Backend::file();
     golden.open().await.back_up(path(&backup)).await.unwrap();
-    assert_eq!(format_version(&backup).await, 4);
     check(golden).await;
     check(backup).await;
 }

@@ -17,7 +17,7 @@ use super::account::{Account, Ledger, Probe, Steps};
 use super::ask_once::client;
 use super::bank::{Bank, Options, SECOND, Site, start_kinds};
 use crate::fixtures::{Backend, WAIT, eventually, problem, single_node};
-use crate::formats::{dump, format_version, path, unpack};
+use crate::formats::{dump, path, unpack};
 
 pub(super) fn indexed() -> Options {
     Options { is_indexed: true, ..Options::default() }
@@ -328,17 +328,9 @@ async fn start_refuses_invalid_indexes() {
     }
 }
 
-/// If `WRITE_GOLDEN` is set, this test and the next write their files first.
 #[tokio::test]
 async fn golden_file_and_its_backup_keep_indexes() {
     const GOLDEN: &str = "tests/golden/store-5.lz4";
-    let fresh = Backend::file();
-    fill(&fresh, indexed()).await;
-    assert_eq!(format_version(&fresh).await, 5);
-    if env::var_os("WRITE_GOLDEN").is_some() {
-        fs::write(GOLDEN, lz4_flex::compress_prepend_size(&fs::read(path(&fresh)).unwrap()))
-            .unwrap();
-    }
     let golden = unpack(GOLDEN);
     let backup = Backend::file();
     golden.open().await.back_up(path(&backup)).await.unwrap();
@@ -346,6 +338,7 @@ async fn golden_file_and_its_backup_keep_indexes() {
     check_stored_indexes(backup).await;
 }
 
+/// If `WRITE_GOLDEN` is set, the test writes its file first.
 #[tokio::test]
 async fn golden_dump_keeps_indexes() {
     const GOLDEN: &str = "tests/golden/postgres-2-indexes.sql";

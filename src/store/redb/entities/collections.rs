@@ -1,13 +1,10 @@
-//! The tables of [collections](crate::store::collections), which make up store format 6.
+//! The tables of [collections](crate::store::collections).
 //!
 //! | table | key | value |
 //! |---|---|---|
 //! | `revisions` | kind, key | the generation and the revision |
 //! | `rows` | kind, key, generation, collection, ID | the format and the encoded value |
 //! | `dropped` | kind, key, generation | nothing |
-//!
-//! Earlier releases would drop these tables when they compact or back up the file, so the first
-//! row raises the format version.
 
 use std::sync::Arc;
 
@@ -18,7 +15,7 @@ use crate::store::collections::{
     MAX_PAGE_BYTES, MAX_SWEPT, Revision, RowChange, RowQuery, StoredRows, SweepScope,
 };
 use crate::store::redb::offsets::parked::open_optional;
-use crate::store::redb::schema::{DbError, RedbBackend, raise_format};
+use crate::store::redb::schema::{DbError, RedbBackend};
 use crate::store::redb::writer::WriteTables;
 use crate::store::{EncodedState, StoreError, WriteOp};
 
@@ -147,14 +144,11 @@ impl<'a> WriteTables<'a> {
     fn row_tables(&mut self) -> Result<&mut OpenTables<'a>, DbError> {
         let tables = match self.rows.open.take() {
             Some(tables) => tables,
-            None => {
-                raise_format(self.transaction, FORMAT_VERSION)?;
-                OpenTables {
-                    revisions: self.transaction.open_table(REVISIONS)?,
-                    rows: self.transaction.open_table(ROWS)?,
-                    dropped: self.transaction.open_table(DROPPED)?,
-                }
-            }
+            None => OpenTables {
+                revisions: self.transaction.open_table(REVISIONS)?,
+                rows: self.transaction.open_table(ROWS)?,
+                dropped: self.transaction.open_table(DROPPED)?,
+            },
         };
         Ok(self.rows.open.insert(tables))
     }
@@ -231,6 +225,3 @@ fn first_dropped(
         (kind.to_owned(), key.to_owned(), generation)
     }))
 }
-
-/// The first store format with collections.
-pub(crate) const FORMAT_VERSION: u32 = 6;

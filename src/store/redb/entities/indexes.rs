@@ -1,13 +1,10 @@
-//! The tables of [indexes](crate::store::indexes), which make up store format 5.
+//! The tables of [indexes](crate::store::indexes).
 //!
 //! | table | key | value |
 //! |---|---|---|
 //! | `indexes` | kind, name | the build, its cursor, and the time of the last declaration |
 //! | `index entries` | kind, name, value, key | nothing |
 //! | `index entries by key` | kind, key, name, value | nothing |
-//!
-//! Earlier releases would change states without their entries, so the first index raises the format
-//! version.
 
 use redb::{ReadableTable, Table, TableDefinition};
 
@@ -16,7 +13,7 @@ use crate::store::indexes::{
     Fill, IndexChange, IndexStatus, IndexedState, MAX_RETIRED, PLACEHOLDER,
 };
 use crate::store::redb::offsets::parked::open_optional;
-use crate::store::redb::schema::{DbError, RedbBackend, raise_format};
+use crate::store::redb::schema::{DbError, RedbBackend};
 use crate::store::redb::writer::WriteTables;
 use crate::store::{StoreError, Version, WriteOp};
 
@@ -69,10 +66,7 @@ impl<'a> WriteTables<'a> {
     ) -> Result<bool, DbError> {
         let stored = self.index_table()?.get((kind, name))?.map(|row| status(name, row.value()));
         let row = match (change, &stored) {
-            (IndexChange::Declare { build, now }, None) => {
-                raise_format(self.transaction, FORMAT_VERSION)?;
-                (*build, Some(""), *now)
-            }
+            (IndexChange::Declare { build, now }, None) => (*build, Some(""), *now),
             (IndexChange::Declare { now, .. }, Some(index)) => {
                 (index.build, index.cursor.as_deref(), *now)
             }
@@ -217,6 +211,3 @@ fn status(name: &str, (build, cursor, declared_at): Status<'_>) -> IndexStatus {
 /// The bounds of all values, which are UTF-8.
 const LOWEST: &[u8] = &[];
 const HIGHEST: &[u8] = &[0xff];
-
-/// The first store format with indexes.
-pub(crate) const FORMAT_VERSION: u32 = 5;

@@ -1,13 +1,10 @@
-//! The tables of [stored messages](crate::store::pending), which make up store format 3.
+//! The tables of [stored messages](crate::store::pending).
 //!
 //! | table | key | value |
 //! |---|---|---|
 //! | `pending` | kind, key, due time, ID | the rest of the row |
 //! | `pending by bucket` | kind, bucket, due time, ID | the key |
 //! | `reminders` | kind, key, name | the due time and the ID |
-//!
-//! Earlier releases would drop these tables when they compact or back up the file. The first row
-//! therefore raises the format version, and a file without rows stays at format 2.
 
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
@@ -20,7 +17,7 @@ use crate::store::pending::{
     Horizon, IMMEDIATE, PARKED, PendingChange, PendingRow, RowStatus, bucket_of,
 };
 use crate::store::redb::offsets::parked::open_optional;
-use crate::store::redb::schema::{ABOUT, DbError, RedbBackend, corrupted, raise_format};
+use crate::store::redb::schema::{ABOUT, DbError, RedbBackend, corrupted};
 use crate::store::redb::writer::WriteTables;
 use crate::store::{StoreError, WriteOp, slot_of};
 
@@ -77,7 +74,6 @@ impl<'a> WriteTables<'a> {
     /// Stores the last assigned ID. Must be called before the commit.
     pub(crate) fn finish_pending(&mut self) -> Result<(), DbError> {
         if let Some(last_id) = self.pending.as_ref().and_then(|tables| tables.last_id) {
-            raise_format(self.transaction, FORMAT_VERSION)?;
             let mut about = self.transaction.open_table(ABOUT)?;
             about.insert(LAST_ID_KEY, &last_id.to_le_bytes()[..])?;
         }
@@ -310,5 +306,3 @@ fn decode_row(row_key: RowKey<'_>, value: RowValue<'_>) -> PendingRow {
 
 /// The key in `about` of the last ID of a stored message.
 pub(crate) const LAST_ID_KEY: &str = "pending id";
-/// The first store format with stored messages.
-pub(crate) const FORMAT_VERSION: u32 = 3;

@@ -1,18 +1,15 @@
-//! The tables of [receipts](crate::store::receipts), which make up store format 4.
+//! The tables of [receipts](crate::store::receipts).
 //!
 //! | table | key | value |
 //! |---|---|---|
 //! | `receipts` | kind, key, ID | the expiry time, the format and the reply |
 //! | `receipts by expiry` | expiry time, kind, key, ID | nothing |
-//!
-//! Earlier releases would drop these tables when they compact or back up the file, so the first
-//! receipt raises the format version.
 
 use redb::{ReadableTable, Table, TableDefinition};
 
 use crate::store::receipts::{MAX_EXPIRED, MAX_REPLY_BYTES, Receipt, ReceiptQuery, StoredReplies};
 use crate::store::redb::offsets::parked::open_optional;
-use crate::store::redb::schema::{DbError, RedbBackend, raise_format};
+use crate::store::redb::schema::{DbError, RedbBackend};
 use crate::store::redb::writer::WriteTables;
 use crate::store::{StoreError, WriteOp};
 
@@ -76,13 +73,10 @@ impl<'a> WriteTables<'a> {
     fn receipt_tables(&mut self) -> Result<&mut ReceiptTables<'a>, DbError> {
         let tables = match self.receipts.take() {
             Some(tables) => tables,
-            None => {
-                raise_format(self.transaction, FORMAT_VERSION)?;
-                ReceiptTables {
-                    rows: self.transaction.open_table(RECEIPTS)?,
-                    by_expiry: self.transaction.open_table(BY_EXPIRY)?,
-                }
-            }
+            None => ReceiptTables {
+                rows: self.transaction.open_table(RECEIPTS)?,
+                by_expiry: self.transaction.open_table(BY_EXPIRY)?,
+            },
         };
         Ok(self.receipts.insert(tables))
     }
@@ -143,6 +137,3 @@ fn has_expired(
 ) -> Result<bool, DbError> {
     Ok(by_expiry.first()?.is_some_and(|(oldest, _)| oldest.value().0 <= now))
 }
-
-/// The first store format with receipts.
-pub(crate) const FORMAT_VERSION: u32 = 4;

@@ -37,8 +37,8 @@ use crate::store::redb::cache::{Metadata, MetadataCache};
 use crate::store::redb::entities::states::migrate_to_slots;
 use crate::store::redb::offsets::exact::finish_restore;
 use crate::store::redb::schema::{
-    ABOUT, BASE_FORMAT_VERSION, CONFIRMED, DbError, FORMAT_VERSION, FORMATS, HANDLED, JOURNALS,
-    RECORDS, RedbBackend, SNAPSHOTS,
+    ABOUT, CONFIRMED, DbError, FORMAT_VERSION, FORMATS, HANDLED, JOURNALS, RECORDS, RedbBackend,
+    SNAPSHOTS,
 };
 use crate::store::redb::sync::version_vector::{PARTS, RUNS};
 
@@ -321,7 +321,7 @@ impl RedbBackend {
     /// modified.
     ///
     /// A new store receives an ID, a store in an earlier format is upgraded, and a backup is marked
-    /// as restored.
+    /// as restored. A read-only store keeps these changes in memory.
     fn identify(&self, opened: &OpenFile) -> Result<(u128, bool), StoreError> {
         let to_store_error = |error: DbError| self.db_error(error);
         let is_new = opened
@@ -344,14 +344,15 @@ impl RedbBackend {
                 self.identity.mark_unfinished();
                 Ok((id, false))
             }
-            (Some(BASE_FORMAT_VERSION..=FORMAT_VERSION), id) if id != 0 => {
+            (Some(version), id) => {
+                let is_outdated = version < FORMAT_VERSION || id == 0;
+                if is_outdated {
+                    opened.with_database(initialize).map_err(to_store_error)?;
+                }
                 let is_backup = opened.with_database(finish_restore).map_err(to_store_error)?;
                 let is_migrated = opened.with_database(migrate_to_slots).map_err(to_store_error)?;
-                Ok((id, is_new || is_backup || is_migrated))
-            }
-            _ => {
-                opened.with_database(initialize).map_err(to_store_error)?;
-                Ok((opened.with_database(read_version_and_id).map_err(to_store_error)?.1, true))
+                let (_, id) = opened.with_database(read_version_and_id).map_err(to_store_error)?;
+                Ok((id, is_new || is_outdated || is_backup || is_migrated))
             }
         }
     }
@@ -542,12 +543,12 @@ fn read_version_and_id(database: &Database) -> Result<(Option<u32>, u128), DbErr
     Ok((version, id))
 }
 
-/// Initializes a new store, or upgrades a store in an earlier format by adding the missing tables.
+/// Initializes a new store, or raises the format of a store and adds the missing base tables.
 fn initialize(database: &Database) -> Result<(), DbError> {
     let write = database.begin_write()?;
     {
         let mut about = write.open_table(ABOUT)?;
-        about.insert("version", &BASE_FORMAT_VERSION.to_le_bytes()[..])?;
+        about.insert("version", &FORMAT_VERSION.to_le_bytes()[..])?;
         let has_id = about.get("id")?.is_some_and(|id| id.value().iter().any(|byte| *byte != 0));
         if !has_id {
             let mut id = [0; 16];

@@ -7,10 +7,9 @@
 //! | `state schemas` | kind, key | a digest of the state, and the state's hashes |
 //! | `snapshot schemas` | journal, name | a digest of the snapshot, and the snapshot's full format |
 //!
-//! The file stays in format 2, so that an earlier release can open the file after a rollback. An
-//! earlier release overwrites states and snapshots without updating these tables; the digest then
-//! differs and the entry is ignored. Backups and compactions by an earlier release omit the two
-//! tables, leaving the data readable but unchecked.
+//! In a file of format 2, states and snapshots may have been overwritten by a program that did not
+//! know the last two tables. The digest then differs and the entry is ignored, which leaves the data
+//! readable but unchecked.
 
 use std::io;
 
@@ -87,11 +86,6 @@ pub(crate) fn format_number(
     format: &str,
 ) -> Result<u16, DbError> {
     let (wire_name, hashes) = format::split(format);
-    if hashes.is_some() {
-        // Earlier releases write with the lowest number of a wire name, so the lowest number
-        // must have no hash.
-        format_number(transaction, formats, wire_name)?;
-    }
     let mut about = transaction.open_table(ABOUT)?;
     let mut new_number = 0;
     for entry in formats.iter()? {

@@ -25,7 +25,8 @@
 //! | `terms` | | the program run that appended each record: [`terms`](super::log::terms) |
 //! | `state schemas`, `snapshot schemas` | | schema hashes: [`schema_hashes`](self::hashes) |
 //!
-//! The tables from `aside` onwards are created on demand.
+//! The tables from `aside` onwards are created on demand. Opening a file for writing raises its
+//! version to 6, whichever of these tables it has.
 //!
 //! In a record from another store, the highest bit of the format is set, and the original timestamp
 //! follows the format. A journal always retains its last record, from which the number and
@@ -40,7 +41,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
-use redb::{ReadTransaction, ReadableTable, TableDefinition, WriteTransaction};
+use redb::{ReadTransaction, ReadableTable, TableDefinition};
 
 use super::cache::MetadataCache;
 use super::file::io::disk::{Disk, is_disk_full};
@@ -92,7 +93,7 @@ pub(super) const ABOUT: TableDefinition<'_, &str, &[u8]> = TableDefinition::new(
 /// The key in `about` of the change counter: the number of commits with changes [other than
 /// records](crate::store::Write::bumps_change_counter).
 ///
-/// Only a running store compares the counter, so earlier releases need not maintain the value.
+/// Only a running store compares the counter, so a file may lack it.
 pub(super) const CHANGES_KEY: &str = "changes";
 pub(super) const JOURNALS: TableDefinition<'_, &str, (u32, &str)> =
     TableDefinition::new("journals");
@@ -223,16 +224,6 @@ impl RecordHeader {
     }
 }
 
-/// Sets the format version of the file, unless the file has a later version.
-pub(super) fn raise_format(transaction: &WriteTransaction, version: u32) -> Result<(), DbError> {
-    let mut about = transaction.open_table(ABOUT)?;
-    let stored = about.get("version")?.and_then(|stored| stored.value().try_into().ok());
-    if stored.map_or(0, u32::from_le_bytes) < version {
-        about.insert("version", &version.to_le_bytes()[..])?;
-    }
-    Ok(())
-}
-
 pub(super) fn corrupted(reason: String) -> DbError {
     redb::Error::Corrupted(reason).into()
 }
@@ -279,6 +270,3 @@ impl fmt::Display for RedbBackend {
 
 /// The current store format version.
 pub(super) const FORMAT_VERSION: u32 = 6;
-/// The format version of a file that has never held a stored message, a receipt, an index or a
-/// row. Earlier releases can open such a file.
-pub(super) const BASE_FORMAT_VERSION: u32 = 2;

@@ -188,7 +188,7 @@ impl<'a> Batch<'a> {
                 stamps.push(((row.get(0)?, row.get(2)?), (generation, row.get(7)?)));
             }
         }
-        // The table would make the next commit raise the format version.
+        // Without the table, commits skip the tables of collections.
         if !stamps.is_empty() {
             let mut revisions = self.transaction.open_table(REVISIONS)?;
             for (key, stamp) in stamps {

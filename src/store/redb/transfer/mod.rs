@@ -11,11 +11,10 @@ use redb::{Database, TableHandle, WriteTransaction};
 
 use self::export::FileExporter;
 use super::cache::Metadata;
-use super::entities::pending::{self, LAST_ID_KEY};
-use super::entities::{collections, indexes, receipts};
+use super::entities::pending::LAST_ID_KEY;
 use super::file::recovery::create_base_tables;
 use super::schema::hashes::add_layout;
-use super::schema::{ABOUT, BASE_FORMAT_VERSION, CHANGES_KEY, DbError, RedbBackend};
+use super::schema::{ABOUT, CHANGES_KEY, DbError, FORMAT_VERSION, RedbBackend};
 use crate::store::StoreError;
 use crate::store::identity::{Identity, UNFINISHED_VERSION};
 use crate::store::layouts::StoredLayout;
@@ -28,8 +27,6 @@ struct FileImporter<'a> {
     backend: &'a RedbBackend,
     transaction: Option<WriteTransaction>,
     uncommitted_bytes: usize,
-    /// The earliest store format that has all tables written so far.
-    version: u32,
     written: Option<FileExporter<'a>>,
 }
 
@@ -60,7 +57,6 @@ impl Transfer for RedbBackend {
             backend: self,
             transaction: None,
             uncommitted_bytes: 0,
-            version: BASE_FORMAT_VERSION,
             written: None,
         }))
     }
@@ -68,7 +64,6 @@ impl Transfer for RedbBackend {
 
 impl Importer for FileImporter<'_> {
     fn write(&mut self, table: Table, rows: &[Row]) -> Result<(), StoreError> {
-        self.version = self.version.max(first_version_with(table, rows));
         // The closure owns the transaction, which must end before a failure closes the file.
         let open = self.transaction.take();
         self.transaction = Some(self.backend.write(|database| {
@@ -103,7 +98,7 @@ impl Importer for FileImporter<'_> {
             let transaction = database.begin_write()?;
             let mut about = transaction.open_table(ABOUT)?;
             about.insert("id", &id.to_le_bytes()[..])?;
-            about.insert("version", &self.version.to_le_bytes()[..])?;
+            about.insert("version", &FORMAT_VERSION.to_le_bytes()[..])?;
             about.insert(LAST_ID_KEY, &last_message_id.to_le_bytes()[..])?;
             drop(about);
             transaction.commit()?;
@@ -145,18 +140,6 @@ fn reset(database: &Database) -> Result<(), DbError> {
     about.insert("version", &UNFINISHED_VERSION.to_le_bytes()[..])?;
     drop(about);
     Ok(transaction.commit()?)
-}
-
-fn first_version_with(table: Table, rows: &[Row]) -> u32 {
-    let has_generation = |row: &Row| row.get::<u64>(6).is_ok();
-    match table {
-        // Each row belongs to a state with a generation.
-        Table::States if rows.iter().any(has_generation) => collections::FORMAT_VERSION,
-        Table::Messages => pending::FORMAT_VERSION,
-        Table::Receipts => receipts::FORMAT_VERSION,
-        Table::Indexes | Table::IndexEntries => indexes::FORMAT_VERSION,
-        _ => BASE_FORMAT_VERSION,
-    }
 }
 
 /// The size of the rows in a commit, in bytes. Each commit rewrites the index pages that it has
