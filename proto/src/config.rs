@@ -6,14 +6,19 @@
 //! The `settings_serde!` macro implements `Serialize` and `Deserialize` for a settings struct.
 //! Settings that the input omits keep their defaults. This module belongs to layer 0.
 
+mod text;
+
 use std::fmt;
 use std::marker::PhantomData;
 use std::time::Duration;
 
-use serde::de::{DeserializeSeed, Error, Visitor};
+use serde::de::{DeserializeSeed, Error, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 /// The edit distance between two names. Swapping adjacent characters counts as a single edit.
 pub use strsim::osa_distance as distance;
+
+#[doc(hidden)]
+pub use self::text::{MalformedText, decode_text};
 
 /// The serialized format of a setting's values.
 pub trait ValueFormat<T> {
@@ -66,13 +71,10 @@ pub struct Written<'a, T, P>(&'a T, PhantomData<P>);
 #[derive(Debug)]
 pub struct Read<T, P>(T, PhantomData<P>);
 
-/// A visitor that accepts a string or a number. The field describes the expected value.
-struct TextOrNumber(&'static str);
-
-/// The value produced by `TextOrNumber`.
-enum RawValue {
-    Text(String),
-    Number(u64),
+/// A visitor that accepts a string or a number, and passes its text to `parse`.
+struct Parsed<T> {
+    expected: &'static str,
+    parse: fn(&str) -> Option<T>,
 }
 
 impl<'a, T, P> Written<'a, T, P> {
@@ -112,18 +114,8 @@ impl ValueFormat<Duration> for Time {
     }
 
     fn read<'de, D: Deserializer<'de>>(_: Duration, deserializer: D) -> Result<Duration, D::Error> {
-        match deserializer.deserialize_any(TextOrNumber("a duration, such as 5s"))? {
-            RawValue::Text(text) => parse_duration(&text).ok_or_else(|| {
-                D::Error::custom(format_args!(
-                    "invalid duration `{text}`; expected a value such as 250ms, 5s, 1m 30s or \
-                     forever"
-                ))
-            }),
-            RawValue::Number(0) => Ok(Duration::ZERO),
-            RawValue::Number(number) => Err(D::Error::custom(format_args!(
-                "{number} has no unit: write \"{number}s\" or \"{number}ms\""
-            ))),
-        }
+        let expected = "a duration with a unit, such as 250ms, 5s, 1m 30s or forever";
+        deserializer.deserialize_any(Parsed { expected, parse: parse_duration })
     }
 }
 
@@ -139,18 +131,14 @@ impl ValueFormat<Option<Duration>> for TimeOrNever {
         _: Option<Duration>,
         deserializer: D,
     ) -> Result<Option<Duration>, D::Error> {
-        match deserializer.deserialize_any(TextOrNumber("a duration, such as 5s, or never"))? {
-            RawValue::Text(text) if text.trim().eq_ignore_ascii_case("never") => Ok(None),
-            RawValue::Text(text) => parse_duration(&text).map(Some).ok_or_else(|| {
-                D::Error::custom(format_args!(
-                    "invalid duration `{text}`; expected a value such as 250ms, 5s, 1m 30s or \
-                     never"
-                ))
-            }),
-            RawValue::Number(number) => Err(D::Error::custom(format_args!(
-                "{number} has no unit: write \"{number}s\" or \"{number}ms\""
-            ))),
-        }
+        let expected = "a duration with a unit, such as 250ms, 5s, 1m 30s or never";
+        let parse = |text: &str| match text {
+            // A bare zero could mean either "at once" or "never".
+            "0" => None,
+            _ if text.eq_ignore_ascii_case("never") => Some(None),
+            _ => parse_duration(text).map(Some),
+        };
+        deserializer.deserialize_any(Parsed { expected, parse })
     }
 }
 
@@ -166,17 +154,8 @@ impl ValueFormat<usize> for Size {
     }
 
     fn read<'de, D: Deserializer<'de>>(_: usize, deserializer: D) -> Result<usize, D::Error> {
-        let raw = deserializer.deserialize_any(TextOrNumber("a size, such as 16MiB"))?;
-        let size = match &raw {
-            RawValue::Text(text) => parse_size(text),
-            RawValue::Number(number) => usize::try_from(*number).ok(),
-        };
-        size.ok_or_else(|| match raw {
-            RawValue::Text(text) => D::Error::custom(format_args!(
-                "invalid size `{text}`; expected a value such as 65536, 64KiB or 16MiB"
-            )),
-            RawValue::Number(number) => D::Error::custom(format_args!("{number} is too large")),
-        })
+        let expected = "a size, such as 65536, 64KiB or 16MiB";
+        deserializer.deserialize_any(Parsed { expected, parse: parse_size })
     }
 }
 
@@ -204,67 +183,39 @@ impl<T: Serialize + SettingsGroup> ValueFormat<T> for Nested {
     }
 }
 
-impl Visitor<'_> for TextOrNumber {
-    type Value = RawValue;
+impl<T> Visitor<'_> for Parsed<T> {
+    type Value = T;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.0)
+        f.write_str(self.expected)
     }
 
-    fn visit_str<E>(self, text: &str) -> Result<RawValue, E> {
-        // Environment variables supply numbers as strings.
-        Ok(text.trim().parse().map_or_else(|_| RawValue::Text(text.to_owned()), RawValue::Number))
+    fn visit_str<E: Error>(self, text: &str) -> Result<T, E> {
+        (self.parse)(text.trim()).ok_or_else(|| E::invalid_value(Unexpected::Str(text), &self))
     }
 
-    fn visit_u64<E>(self, number: u64) -> Result<RawValue, E> {
-        Ok(RawValue::Number(number))
+    fn visit_u64<E: Error>(self, number: u64) -> Result<T, E> {
+        self.visit_str(&number.to_string())
     }
 
-    fn visit_i64<E: Error>(self, number: i64) -> Result<RawValue, E> {
-        let number = u64::try_from(number);
-        number.map(RawValue::Number).map_err(|_| E::custom("the value must not be negative"))
+    fn visit_i64<E: Error>(self, number: i64) -> Result<T, E> {
+        self.visit_str(&number.to_string())
     }
 }
 
-/// Parses a duration as the sum of numbers with units, such as `1m 30s`.
-fn parse_duration(text: &str) -> Option<Duration> {
-    if text.trim().eq_ignore_ascii_case("forever") {
+/// Parses `forever`, or a sum of numbers with units, such as `1m 30s` or `30 seconds`.
+#[doc(hidden)]
+pub fn parse_duration(text: &str) -> Option<Duration> {
+    if text.eq_ignore_ascii_case("forever") {
         return Some(Duration::MAX);
     }
-    let mut rest = text.trim();
-    let mut sum = None;
-    while !rest.is_empty() {
-        let (number, suffix) = split_number(rest)?;
-        let end = suffix.find(|c: char| !c.is_alphabetic()).unwrap_or(suffix.len());
-        let (unit, remainder) = suffix.split_at(end);
-        let (_, unit) = DURATION_UNITS.iter().find(|(names, _)| names.contains(&unit))?;
-        let part = Duration::try_from_secs_f64(number * unit).ok()?;
-        (sum, rest) =
-            (Some(sum.unwrap_or(Duration::ZERO).checked_add(part)?), remainder.trim_start());
-    }
-    sum
+    // humantime reads `5M` as five months, where the writer probably means minutes.
+    humantime::parse_duration(text).ok().filter(|_| !text.contains('M'))
 }
 
+/// Parses a size. `16M`, `16MB` and `16MiB` are equivalent.
 fn parse_size(text: &str) -> Option<usize> {
-    let (number, unit) = split_number(text.trim())?;
-    let matches_unit = |(name, _): &&(&str, usize)| {
-        // `16M`, `16MB` and `16MiB` are equivalent.
-        let short = name.trim_end_matches("iB");
-        let unit = unit.trim_end_matches(['B', 'b']).trim_end_matches('i');
-        unit.eq_ignore_ascii_case(short.trim_end_matches('B'))
-    };
-    let (_, unit) = SIZE_UNITS.iter().find(matches_unit)?;
-    let size = number * *unit as f64;
-    let is_whole = size.fract() == 0.0 && size < usize::MAX as f64;
-    #[expect(clippy::cast_possible_truncation, reason = "the value is used only if it fits")]
-    is_whole.then_some(size as usize)
-}
-
-/// Parses a leading number, and returns the number and the remaining text.
-fn split_number(text: &str) -> Option<(f64, &str)> {
-    let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, rest) = text.split_at(end);
-    Some((number.parse().ok()?, rest.trim_start()))
+    parse_size::Config::new().with_binary().parse_size(text).ok()?.try_into().ok()
 }
 
 /// Creates the error for an unknown setting. The message suggests the closest known name, or lists
@@ -365,15 +316,6 @@ pub mod time_within {
     }
 }
 
-const DURATION_UNITS: &[(&[&str], f64)] = &[
-    (&["ns"], 1e-9),
-    (&["us", "µs"], 1e-6),
-    (&["ms"], 1e-3),
-    (&["s", "sec", "secs"], 1.0),
-    (&["m", "min", "mins"], 60.0),
-    (&["h"], 3_600.0),
-    (&["d"], 86_400.0),
-];
 /// The size units, from largest to smallest.
 const SIZE_UNITS: &[(&str, usize)] =
     &[("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
@@ -440,13 +382,17 @@ mod tests {
                 json!({ "colour": 1 }),
                 "unknown setting `colour`; expected one of: association, outbox",
             ),
-            (json!({ "association": { "ping_interval": 5 } }), "write \"5s\" or \"5ms\""),
+            (json!({ "association": { "ping_interval": 5 } }), "expected a duration with a unit"),
+            (json!({ "association": { "max_link_age": 0 } }), "expected a duration with a unit"),
             (
                 json!({ "association": { "ping_interval": "5 potatoes" } }),
-                "invalid duration `5 potatoes`",
+                "\"5 potatoes\", expected a duration",
             ),
-            (json!({ "outbox": { "max_bytes": "16 potatoes" } }), "invalid size `16 potatoes`"),
-            (json!({ "outbox": { "max_bytes": -1 } }), "must not be negative"),
+            (
+                json!({ "outbox": { "max_bytes": "16 potatoes" } }),
+                "\"16 potatoes\", expected a size",
+            ),
+            (json!({ "outbox": { "max_bytes": -1 } }), "expected a size"),
         ] {
             let error = parse_error(text);
             assert!(error.contains(expected), "{error}");
@@ -478,7 +424,12 @@ mod tests {
             ("1.5 MiB", Some(3 << 19)),
             ("2GB", Some(2 << 30)),
             ("7 B", Some(7)),
-            ("0.3 B", None),
+            ("16M", Some(16 << 20)),
+            ("16MB", Some(16 << 20)),
+            ("16mb", Some(16 << 20)),
+            ("16Mi", Some(16 << 20)),
+            ("1.1GB", Some(1_181_116_006)),
+            ("1,5MB", None),
             ("", None),
             ("MiB", None),
             ("1 MiB 3", None),
@@ -492,6 +443,13 @@ mod tests {
             ("0.5s", Some(ms(500))),
             ("1h 30m", Some(ms(5_400_000))),
             ("2min", Some(ms(120_000))),
+            ("1m 30s", Some(ms(90_000))),
+            ("1.5h", Some(ms(5_400_000))),
+            ("1d", Some(ms(86_400_000))),
+            ("30 seconds", Some(ms(30_000))),
+            ("0d 1s 500000us", Some(ms(1_500))),
+            ("0", Some(Duration::ZERO)),
+            ("5M", None),
             ("Forever", Some(Duration::MAX)),
             ("", None),
             ("5", None),
