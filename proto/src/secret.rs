@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use sha2::Sha256;
 
 use crate::address::UniqueAddress;
+use crate::config::decode_text;
 
 /// A secret shared by all nodes of a cluster. Nodes that do not know the secret are refused.
 ///
@@ -84,15 +85,16 @@ pub type Code = [u8; 32];
 impl SharedSecret {
     /// Creates a shared secret, for example from the output of `openssl rand -hex 32`.
     ///
-    /// Surrounding white space is ignored, so a secret file may end with a newline.
+    /// Surrounding white space is ignored, so a secret file may end with a newline. The file may
+    /// also have a byte order mark or Windows line ends, be in UTF-16, or hold arbitrary bytes.
     pub fn new(secret: impl AsRef<[u8]>) -> Self {
-        Self { secrets: vec![trimmed(secret.as_ref())], is_optional: false }
+        Self { secrets: keys(secret.as_ref()), is_optional: false }
     }
 
     /// Accepts `former` as an additional valid secret, for use during secret rotation.
     #[must_use]
     pub fn or(mut self, former: impl AsRef<[u8]>) -> Self {
-        self.secrets.push(trimmed(former.as_ref()));
+        self.secrets.extend(keys(former.as_ref()));
         self
     }
 
@@ -156,9 +158,17 @@ impl fmt::Debug for SharedSecret {
     }
 }
 
-fn trimmed(secret: &[u8]) -> Vec<u8> {
-    let secret = secret.strip_prefix("\u{feff}".as_bytes()).unwrap_or(secret);
-    secret.trim_ascii().to_vec()
+/// Returns the keys of a secret: its bytes, and its text in UTF-8 with Unix line ends if that
+/// differs.
+///
+/// The bytes always remain a key, because a random secret may happen to be valid UTF-16, and
+/// because a peer may prove only that key.
+fn keys(secret: &[u8]) -> Vec<Vec<u8>> {
+    let bytes = secret.strip_prefix("\u{feff}".as_bytes()).unwrap_or(secret);
+    let mut keys = vec![bytes.trim_ascii().to_vec()];
+    keys.extend(decode_text(secret).map(|text| text.trim_ascii().replace("\r\n", "\n").into()));
+    keys.dedup();
+    keys
 }
 
 /// The highest version in the `Hello` of a node that has a secret. Denotes version 1 plus the PDUs
@@ -170,3 +180,48 @@ const MIN_SECRET_BYTES: usize = 16;
 const MAX_SECRETS: usize = 4;
 /// The domain separation tag of the HMAC, in case the secret is also used elsewhere.
 const DOMAIN_TAG: &str = "tellwire link";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn utf16(text: &str, to_bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
+        format!("\u{feff}{text}").encode_utf16().flat_map(to_bytes).collect()
+    }
+
+    #[test]
+    fn saved_text_shares_a_key_with_the_clean_text() {
+        for clean in ["6f1ed002ab5595859014ebf0951522d9", "6f1ed002ab559585\ngrüße-9014ebf0"] {
+            let windows = format!("{clean}\n").replace('\n', "\r\n");
+            for saved in [
+                format!("\u{feff}{clean}\n").into_bytes(),
+                utf16(&windows, u16::to_le_bytes),
+                utf16(&windows, u16::to_be_bytes),
+                windows.into_bytes(),
+            ] {
+                assert!(keys(&saved).contains(&clean.into()), "{saved:?}");
+            }
+            assert_eq!(keys(clean.as_bytes()), [clean.as_bytes()]);
+        }
+    }
+
+    #[test]
+    fn bytes_are_always_the_first_key() {
+        let binary = b"\x80\x81\xc3\x28\0\r\n\xff\xfe\xa0\xa1\xe2\x28\xa1\xf0\x28";
+        assert_eq!(keys(binary), [binary], "malformed text must not yield a weaker key");
+        assert_eq!(keys(&[&b"\xef\xbb\xbf"[..], binary, b"\r\n"].concat()), [binary]);
+        for secret in [
+            [&b"\xff\xfe"[..], binary].concat(),
+            utf16("6f1ed002ab5595859014ebf0951522d9\r\n", u16::to_le_bytes),
+            b"6f1ed002ab559585\r\n9014ebf0951522d9".to_vec(),
+        ] {
+            assert_eq!(keys(&secret)[0], secret);
+            assert_eq!(SharedSecret::new(&secret).or(&secret).fault(), None);
+        }
+    }
+
+    #[test]
+    fn utf16_does_not_lengthen_a_short_secret() {
+        assert!(SharedSecret::new(utf16("6f1ed002ab", u16::to_le_bytes)).fault().is_some());
+    }
+}

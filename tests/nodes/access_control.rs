@@ -35,8 +35,10 @@ async fn ask(from: &Node, to: &Node) -> Result<Doubled, AskError> {
 async fn nodes_with_same_secret_accept_each_other() {
     on_each_transport(async |net| {
         let ada = start(net.builder().shared_secret(SECRET)).await;
-        // A secret read from a file may have a byte order mark and a trailing newline.
-        let bob = net.builder().shared_secret(format!("\u{feff}{SECRET}\r\n"));
+        // PowerShell saves a file in UTF-16, with a byte order mark and a trailing newline.
+        let saved = format!("\u{feff}{SECRET}\r\n");
+        let saved: Vec<u8> = saved.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let bob = net.builder().shared_secret(saved);
         let bob = start(bob.seeds([ada.address()])).await;
         within("bob to be up", bob.cluster().when_up()).await.unwrap();
         assert_eq!(ask(&bob, &ada).await, Ok(Doubled(8)));
