@@ -68,7 +68,7 @@ fn sent<M: RemoteMessage>(
 
 fn stored<M: RemoteMessage>(message: &M) -> Result<Vec<u8>, CodecError> {
     let mut out = Vec::new();
-    encode_stored(message, &mut out, || true).map(|_| out)
+    encode_stored(message, &mut out).map(|_| out)
 }
 
 #[track_caller]

@@ -257,19 +257,13 @@ fn write_scalar(scalar: Scalar, json: &str, out: &mut Vec<u8>) -> Option<()> {
         Scalar::Char => Value::Char(string.as_deref()?.parse().ok()?),
         Scalar::Str => Value::Str(string.as_deref()?),
         Scalar::Bytes => {
-            bytes = decode_hex(string.as_deref()?)?;
+            bytes = hex::decode(string.as_deref()?).ok()?;
             Value::Bytes(&bytes)
         }
         _ if number.starts_with('-') => Value::Signed(number.parse().ok()?),
         _ => Value::Unsigned(number.parse().ok()?),
     };
     scalar.write(value, out)
-}
-
-fn decode_hex(digits: &str) -> Option<Vec<u8>> {
-    let digit = |byte: &u8| char::from(*byte).to_digit(16);
-    let byte = |pair: &[u8]| u8::try_from(digit(pair.first()?)? * 16 + digit(pair.get(1)?)?).ok();
-    digits.as_bytes().chunks(2).map(byte).collect()
 }
 
 /// Returns an error that the enclosing [`Slot`] describes.

@@ -106,7 +106,7 @@ impl Printer<'_> {
             Value::Str(text) => self.string(text),
             Value::Bytes(bytes) => {
                 self.put('"')?;
-                bytes.iter().try_for_each(|byte| self.put(format_args!("{byte:02x}")))?;
+                self.put(hex::encode(bytes))?;
                 self.put('"')
             }
         }
