@@ -5,6 +5,10 @@
 //!
 //! Layer 0.
 
+#[cfg(test)]
+#[path = "../tests/common/saved_forms.rs"]
+pub(crate) mod saved_forms;
+
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::path::Path;
@@ -118,7 +122,7 @@ const ACL_GROUP_OBJ: u8 = 4;
 #[cfg(target_os = "linux")]
 const MAX_ACL_BYTES: usize = 64 * 1024;
 /// The minimum length, in bytes, at which a path component may be a secret.
-pub(crate) const MIN_SECRET_BYTES: usize = 16;
+const MIN_SECRET_BYTES: usize = 16;
 
 #[cfg(test)]
 mod tests {

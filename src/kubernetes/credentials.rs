@@ -12,6 +12,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};
 
 use super::ConfigError;
+use crate::config::decode_text;
 
 /// The locations of the credentials.
 #[derive(Debug)]
@@ -32,7 +33,7 @@ impl Files {
     /// for an async task.
     pub(super) fn read(&self) -> Result<Credentials, ConfigError> {
         let token = read_text(&self.token)?;
-        let token = token.trim_start_matches('\u{feff}').trim();
+        let token = token.trim();
         let is_token = !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
         let header = HeaderValue::from_str(&format!("Bearer {token}")).ok().filter(|_| is_token);
         let mut authorization = header
@@ -63,11 +64,11 @@ impl Credentials {
 }
 
 fn read_text(path: &Path) -> Result<String, ConfigError> {
-    let mut text = String::new();
+    let mut bytes = Vec::new();
     File::open(path)
-        .and_then(|file| file.take(MAX_FILE_BYTES).read_to_string(&mut text))
+        .and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes))
         .map_err(|error| file_error(path, error))?;
-    Ok(text)
+    Ok(decode_text(&bytes).map_err(|error| file_error(path, error))?.into_owned())
 }
 
 fn file_error(path: &Path, why: impl ToString) -> ConfigError {
@@ -75,3 +76,25 @@ fn file_error(path: &Path, why: impl ToString) -> ConfigError {
 }
 
 const MAX_FILE_BYTES: u64 = 1 << 20;
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::files::saved_forms::saved_forms;
+
+    #[test]
+    fn token_and_ca_are_read_in_every_saved_form() {
+        let folder = tempfile::tempdir().unwrap();
+        let files = Files { ca: folder.path().join("ca.crt"), token: folder.path().join("token") };
+        let ca = rcgen::generate_simple_self_signed(["api".to_owned()]).unwrap().cert.pem();
+        for (ca, token) in saved_forms(&ca).into_iter().zip(saved_forms("abc.def\n")) {
+            fs::write(&files.ca, ca).unwrap();
+            fs::write(&files.token, token).unwrap();
+            assert_eq!(files.read().unwrap().authorization, "Bearer abc.def");
+        }
+        fs::write(&files.token, b"caf\xe9").unwrap();
+        assert!(matches!(files.read(), Err(ConfigError::File { path, .. }) if path == files.token));
+    }
+}

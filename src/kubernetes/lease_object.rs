@@ -102,7 +102,7 @@ impl LeaseObject {
 pub(super) fn object_name(lease: &str) -> String {
     let readable = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
     let prefix: String = lease.chars().take(40).map(readable).collect();
-    let hash: String = Sha256::digest(lease).iter().take(16).map(|b| format!("{b:02x}")).collect();
+    let hash = hex::encode(&Sha256::digest(lease)[..16]);
     format!("tellwire-{prefix}-{hash}")
 }
 

@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 /// host name and brackets around an IPv4 address, and converts the scheme to lower case. Any other
 /// mistake is left for the parser to report. Addresses received from peers are not normalized.
 pub fn tidy(text: &str) -> String {
-    let is_padding = |c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '"' | '\'');
+    let is_padding = |c: char| c.is_whitespace() || matches!(c, '"' | '\'');
     let text = text.trim_matches(is_padding).trim_end_matches('/');
     let Some((scheme, host_port)) = text.split_once("://") else { return text.to_owned() };
     let (host, port) = host_port.rsplit_once(':').unwrap_or((host_port, ""));
@@ -36,7 +36,7 @@ mod tests {
         let same = [
             "tcp://web-1.shop:2551",
             " TCP://Web-1.Shop:2551/\r\n",
-            "\u{feff}tcp://web-1.shop.:2551",
+            "tcp://web-1.shop.:2551",
             "\"tcp://web-1.shop:2551\"",
         ];
         for text in same {

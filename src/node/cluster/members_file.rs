@@ -120,7 +120,7 @@ impl MembersFile {
         if text.trim().is_empty() {
             return Ok(None);
         }
-        let first = text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default();
+        let first = text.lines().next().unwrap_or_default();
         let id = first
             .trim()
             .strip_prefix(HEADER_PREFIX)
@@ -151,8 +151,7 @@ impl MembersFile {
         }))
     }
 
-    /// Returns the line that marks this node as not yet `Up`. Earlier versions read the line as a
-    /// comment.
+    /// Returns the line that marks this node as not yet `Up`.
     fn not_yet_up_line(&self) -> String {
         format!("# entering {}", self.rules.own_address)
     }
@@ -174,7 +173,7 @@ impl MembersFile {
             text += &format!("{ROLE_PREFIX}{role}: {member}\n");
         }
         if text.len() as u64 >= MAX_FILE_BYTES {
-            // No version reads a file of this size. Drop all roles, because a partial list would be
+            // A file of this size would be refused. Drop all roles, because a partial list would be
             // wrong.
             text.truncate(without_roles);
         }
@@ -368,10 +367,9 @@ fn temp_path(path: &Path) -> PathBuf {
 
 /// The prefix of the first line, which includes the format version. The cluster id follows.
 const HEADER_PREFIX: &str = "# tellwire members 1 of ";
-/// The prefix of a line that names a member's data centre. Earlier versions read the line as a
-/// comment.
+/// The prefix of a line that names a member's data centre.
 const DATA_CENTRE_PREFIX: &str = "# in ";
-/// The prefix of a line that names a member's role. Earlier versions read the line as a comment.
+/// The prefix of a line that names a member's role.
 const ROLE_PREFIX: &str = "# as ";
 /// The number of members per data centre that are recorded in preference to additional, older
 /// members of other data centres.
@@ -384,6 +382,7 @@ const MAX_SYMLINKS: u32 = 40;
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::files::saved_forms::saved_forms;
 
     fn file(name: &str) -> MembersFile {
         let name = format!("tellwire-members-{}-{name}", std::process::id());
@@ -406,6 +405,10 @@ mod tests {
         };
         file.write(&record).unwrap();
         assert_eq!(file.read(), Ok(Some(record.clone())));
+        for form in saved_forms(&fs::read_to_string(&file.path).unwrap()) {
+            fs::write(&file.path, form).unwrap();
+            assert_eq!(file.read(), Ok(Some(record.clone())));
+        }
         record.roles = vec![("r".repeat(64), record.members[0].clone()); 2_048];
         file.write(&record).unwrap();
         let read = file.read();

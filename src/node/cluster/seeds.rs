@@ -106,7 +106,7 @@ impl SeedRules {
 }
 
 /// Splits a text into seeds, and normalizes each seed for the address parser.
-pub(super) fn split_seeds(text: &str) -> impl Iterator<Item = String> {
+pub(crate) fn split_seeds(text: &str) -> impl Iterator<Item = String> {
     let is_separator = |c: char| c.is_whitespace() || matches!(c, ',' | ';');
     text.split(is_separator).map(tidy).filter(|item| !item.is_empty())
 }
@@ -144,8 +144,7 @@ mod tests {
 
     #[test]
     fn seed_list_is_split_and_normalized() {
-        let seeds =
-            ["\u{feff}TCP://A:1/, tcp://b.:2 ;", "c:4", " \"tcp://[0:0::1]:3,tcp://a:1\"\r\n"];
+        let seeds = ["TCP://A:1/, tcp://b.:2 ;", "c:4", " \"tcp://[0:0::1]:3,tcp://a:1\"\r\n"];
         let normalized =
             ["tcp://Shop@a:1", "tcp://Shop@b:2", "tls://Shop@c:4", "tcp://Shop@[::1]:3"];
         assert_eq!(parse(&seeds), Ok(normalized.map(String::from).to_vec()));

@@ -6,6 +6,7 @@ use std::io::Read;
 use std::path::PathBuf;
 
 use crate::address::Address;
+use crate::config::decode_text;
 use crate::node::cluster::seeds::{SeedError, SeedRules, add_seed, split_seeds};
 
 /// A text file of seeds, with the rules for validating the seeds.
@@ -44,8 +45,7 @@ impl SeedsFile {
         Ok(seeds)
     }
 
-    /// Reads the file as text, in any encoding. Undecodable characters are replaced; valid
-    /// addresses contain no such characters.
+    /// Reads and decodes the file.
     pub(crate) fn read_text(&self) -> Result<String, String> {
         let describe = |error: std::io::Error| error.to_string();
         // Reading from a pipe could block forever.
@@ -58,7 +58,7 @@ impl SeedsFile {
         if bytes.len() as u64 > MAX_FILE_BYTES {
             return Err(format!("larger than {MAX_FILE_BYTES} bytes"));
         }
-        Ok(decode(&bytes))
+        Ok(decode_text(&bytes).map_err(|error| error.to_string())?.into_owned())
     }
 }
 
@@ -72,22 +72,6 @@ fn with_line_number(number: usize, error: &SeedError) -> String {
     format!("line {number}: {error}")
 }
 
-/// Decodes UTF-8, or UTF-16 as written by some Windows editors, with or without a byte order mark.
-/// In any other encoding, addresses have the same bytes as in UTF-8.
-fn decode(bytes: &[u8]) -> String {
-    let decode_utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
-        String::from_utf16_lossy(&units.collect::<Vec<_>>())
-    };
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),
-        [_, 0, ..] => decode_utf16(bytes, u16::from_le_bytes),
-        [0, _, ..] => decode_utf16(bytes, u16::from_be_bytes),
-        _ => String::from_utf8_lossy(bytes).into_owned(),
-    }
-}
-
 /// The maximum size of a seeds file, in bytes. Even 64 seeds with long names and comments need only
 /// a fraction of the limit.
 pub(super) const MAX_FILE_BYTES: u64 = 64 * 1024;
@@ -95,6 +79,7 @@ pub(super) const MAX_FILE_BYTES: u64 = 64 * 1024;
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::files::saved_forms::saved_forms;
 
     /// Writes `bytes` to a temporary file, and parses the file as a seeds file.
     fn read(name: &str, bytes: &[u8]) -> Result<Vec<String>, String> {
@@ -109,20 +94,13 @@ mod tests {
     }
 
     #[test]
-    fn comments_and_lists_are_parsed_in_common_encodings() {
-        let text = "# the shop\r\ntcp://a:1 # first\r\n\r\n TCP://B:2/, tcp://Shop@a:1\r\n";
+    fn comments_and_lists_are_parsed_in_every_saved_form() {
+        let text = "tcp://a:1 # the café\n\n# others\n TCP://B:2/, tcp://Shop@a:1\n";
         let seeds = Ok(vec!["tcp://Shop@a:1".to_owned(), "tcp://Shop@b:2".to_owned()]);
-        assert_eq!(read("plain", text.as_bytes()), seeds);
-        assert_eq!(read("marked", format!("\u{feff}{text}").as_bytes()), seeds);
-        let marked: Vec<u16> = format!("\u{feff}{text}").encode_utf16().collect();
-        let little: Vec<u8> = marked.iter().flat_map(|unit| unit.to_le_bytes()).collect();
-        let big: Vec<u8> = marked.iter().flat_map(|unit| unit.to_be_bytes()).collect();
-        assert_eq!((read("little", &little), read("big", &big)), (seeds.clone(), seeds.clone()));
-        let unmarked = (read("little", &little[2..]), read("big", &big[2..]));
-        assert_eq!(unmarked, (seeds.clone(), seeds.clone()));
-        let latin = [&b"# caf\xe9\r\n"[..], text.as_bytes()].concat();
-        assert_eq!(read("latin", &latin), seeds);
-        assert_eq!(read("old", text.replace("\r\n", "\r").as_bytes()), seeds);
+        for form in saved_forms(text) {
+            assert_eq!(read("saved", &form), seeds, "{form:?}");
+        }
+        assert_eq!(read("old", text.replace('\n', "\r").as_bytes()), seeds);
         assert_eq!(read("empty", b""), Ok(vec![]));
     }
 
@@ -134,7 +112,8 @@ mod tests {
         let error = read("secret", b"213a224eed5cd0503c22b275d371e74b\n").unwrap_err();
         assert!(error.contains("line 1 is not an address") && !error.contains("213a"), "{error}");
         assert!(read("long", &[b'#'; 64 * 1024 + 1]).unwrap_err().contains("65536 bytes"));
-        assert!(read("latin", b"tcp://a:1\ncaf\xe9:1").unwrap_err().contains("line 2: "));
+        let error = read("latin", b"tcp://a:1 # caf\xe9").unwrap_err();
+        assert!(error.contains("seeds-latin") && error.contains("not valid UTF-8"), "{error}");
         let rules =
             SeedRules { own_address: "tcp://Shop@own:1".parse().unwrap(), schemes: vec!["tcp"] };
         let folder = SeedsFile { path: std::env::temp_dir(), rules };

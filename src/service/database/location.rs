@@ -6,6 +6,10 @@
 
 use std::path::{Path, PathBuf};
 
+use percent_encoding::percent_decode_str;
+
+use crate::store::url::DatabaseUrl;
+
 /// The place that a database URL names.
 #[doc(hidden)]
 #[derive(Clone, PartialEq, Eq)]
@@ -93,28 +97,21 @@ impl Resolved {
 
 impl<'a> Syntax<'a> {
     fn parse(url: &'a str) -> Result<Self, String> {
-        let url = unquote(url.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}'));
-        let (scheme, rest) = url.split_once(':').unwrap_or_default();
-        let scheme = scheme.to_ascii_lowercase();
-        // SQLAlchemy appends its driver, as in `postgresql+asyncpg://`.
-        let is_postgres = matches!(scheme.split('+').next(), Some("postgres" | "postgresql"));
-        if is_postgres && rest.starts_with("//") {
-            Ok(Self::Postgres(format!("postgres:{rest}")))
-        } else if scheme == "file" {
-            match rest.strip_prefix("//").unwrap_or(rest) {
-                "" => Err("the URL `file:` has no path; write, for example, `file:shop.db`".into()),
-                // SQLite gives these a meaning. As paths, they would create a new, empty store.
-                path if path.contains('?') || path == ":memory:" => {
-                    Err("a `file:` URL takes only a path, without `?` options or `:memory:`".into())
-                }
-                path => Ok(Self::FileUrl(path)),
+        match DatabaseUrl::parse(url) {
+            DatabaseUrl::Postgres(rest) => Ok(Self::Postgres(format!("postgres://{rest}"))),
+            DatabaseUrl::File("") => {
+                Err("the URL `file:` has no path; write, for example, `file:shop.db`".into())
             }
-        } else if url.rsplit('=').skip(1).any(ends_with_keyword) {
-            Ok(Self::Postgres(url.to_owned()))
-        } else if url.is_empty() {
-            Err(format!("the URL is empty; {EXPECTED}"))
-        } else {
-            Err(format!("the URL has no supported scheme; {EXPECTED}"))
+            // SQLite gives these a meaning. As paths, they would create a new, empty store.
+            DatabaseUrl::File(path) if path.contains('?') || path == ":memory:" => {
+                Err("a `file:` URL takes only a path, without `?` options or `:memory:`".into())
+            }
+            DatabaseUrl::File(path) => Ok(Self::FileUrl(path)),
+            DatabaseUrl::Other("") => Err(format!("the URL is empty; {EXPECTED}")),
+            DatabaseUrl::Other(pairs) if pairs.rsplit('=').skip(1).any(ends_with_keyword) => {
+                Ok(Self::Postgres(pairs.to_owned()))
+            }
+            DatabaseUrl::Other(_) => Err(format!("the URL has no supported scheme; {EXPECTED}")),
         }
     }
 }
@@ -145,18 +142,8 @@ fn file_of_url(path: &str) -> String {
 
 /// Decodes `%XX` escapes. Any other `%` is kept, and so is a path that would not decode to text.
 fn percent_decode(path: &str) -> String {
-    let mut parts = path.split('%');
-    let mut bytes = Vec::from(parts.next().unwrap_or_default());
-    for part in parts {
-        let escape = part.split_at_checked(2).filter(|(digits, _)| !digits.starts_with('+'));
-        let escape =
-            escape.and_then(|(digits, rest)| Some((u8::from_str_radix(digits, 16).ok()?, rest)));
-        let (byte, rest) = escape.unwrap_or((b'%', part));
-        bytes.push(byte);
-        bytes.extend(rest.bytes());
-    }
-    let decoded = String::from_utf8(bytes).ok().filter(|decoded| !decoded.contains('\0'));
-    decoded.unwrap_or_else(|| path.to_owned())
+    let decoded = percent_decode_str(path).decode_utf8().ok();
+    decoded.filter(|decoded| !decoded.contains('\0')).unwrap_or(path.into()).into_owned()
 }
 
 fn names_server(text: &str) -> bool {
@@ -166,12 +153,6 @@ fn names_server(text: &str) -> bool {
 fn ends_with_keyword(text: &str) -> bool {
     let word = text.split_whitespace().last();
     word.is_some_and(|word| KEYWORDS.contains(&word))
-}
-
-/// Removes the quotes that env files may leave.
-fn unquote(text: &str) -> &str {
-    let strip = |quote| text.strip_prefix(quote)?.strip_suffix(quote);
-    strip('"').or_else(|| strip('\'')).unwrap_or(text)
 }
 
 /// The options that mark a text as a connection string. Any of them may stand alone, because the

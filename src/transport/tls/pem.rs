@@ -1,7 +1,4 @@
-//! Lenient PEM and DER parsing of certificate and key files.
-//!
-//! PEM input may have a byte order mark, any line endings or none, whitespace around lines, and
-//! text between blocks. UTF-16 text and binary DER files are also accepted.
+//! Parsing of certificate and key files, in PEM or DER.
 
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
@@ -10,6 +7,7 @@ use rustls::pki_types::pem::{self, PemObject, SectionKind};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::certificate;
+use crate::config::decode_text;
 use crate::files::display_path;
 
 /// The error returned when an identity cannot be loaded from the given files or bytes. A failed
@@ -164,12 +162,18 @@ pub(super) struct Blocks {
 impl Blocks {
     pub(super) fn read(contents: &Contents) -> Result<Self, IdentityError> {
         let bytes = contents.bytes.as_slice();
-        let text = decode_text(bytes);
-        if bytes.first() == Some(&DER_SEQUENCE) && !text.contains(BEGIN) {
-            return Ok(Self::from_der(bytes));
-        }
+        let text = match decode_text(bytes) {
+            Ok(text) => text,
+            Err(_) if bytes.first() == Some(&DER_SEQUENCE) => return Ok(Self::from_der(bytes)),
+            Err(error) => return Err(contents.malformed(&error)),
+        };
         if text.contains("Proc-Type: 4,ENCRYPTED") || text.contains("BEGIN ENCRYPTED PRIVATE KEY") {
             return Err(IdentityError::Encrypted { file: contents.name.clone() });
+        }
+        if text.split(['\r', '\n']).any(hides_block) {
+            return Err(contents.malformed(
+                &"each `-----BEGIN …-----` must be on a line of its own, without indentation",
+            ));
         }
         let mut blocks = Self::default();
         let labels = text.lines().filter_map(|line| line.strip_prefix(BEGIN)).map(label);
@@ -182,7 +186,7 @@ impl Blocks {
             }
         }
         let labelled = blocks.found.iter().filter(|item| item.ends_with("CERTIFICATE")).count();
-        if labelled > blocks.certificates.len() || bytes.windows(6).any(begins_certificate) {
+        if labelled > blocks.certificates.len() {
             tracing::warn!(
                 file = contents.name,
                 "ignoring a certificate that is not labelled `BEGIN CERTIFICATE`; convert it with \
@@ -217,10 +221,11 @@ impl Blocks {
     }
 }
 
-/// Returns whether `bytes` look like the start of a DER certificate: two nested sequences with
-/// long-form lengths.
-fn begins_certificate(bytes: &[u8]) -> bool {
-    matches!(bytes, [DER_SEQUENCE, 0x82, _, _, DER_SEQUENCE, 0x81 | 0x82])
+/// Returns whether a line has the start of a block that the parser would silently skip, as after
+/// concatenating files without a final newline.
+fn hides_block(line: &str) -> bool {
+    let is_comment = line.trim_start().starts_with('#');
+    !is_comment && line.contains(BEGIN) && (!line.starts_with(BEGIN) || line.contains(END))
 }
 
 /// Describes a PEM error. The error's own message would print the offending line as a list of byte
@@ -253,42 +258,8 @@ fn label(text: &str) -> String {
     words.collect::<Vec<_>>().join(" ")
 }
 
-/// Restores the line breaks of PEM blocks that were joined on a single line, as by `echo $KEY` or
-/// by concatenating files without a final newline. Returns other lines unchanged.
-fn restore_line_breaks(line: &str) -> String {
-    if !line.starts_with(BEGIN) && !line.starts_with(END) || line.matches(DASHES).count() % 2 == 1 {
-        return format!("{line}\n");
-    }
-    let as_line = |(index, part): (usize, &str)| match index % 2 {
-        0 => format!("{}\n", part.trim()),
-        _ => format!("{DASHES}{part}{DASHES}\n"),
-    };
-    line.split(DASHES).enumerate().map(as_line).collect()
-}
-
-/// Decodes a file as text, and normalizes its lines for the PEM parser.
-fn decode_text(bytes: &[u8]) -> String {
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf_16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf_16(rest, u16::from_be_bytes),
-        _ => String::from_utf8_lossy(bytes).into_owned(),
-    };
-    // Each of several concatenated files may start with a BOM. Environment variables often contain
-    // newlines as the literal characters `\n`.
-    let text = text.replace('\u{feff}', "").replace("\\n", "\n");
-    text.lines().map(|line| restore_line_breaks(line.trim())).collect()
-}
-
-fn utf_16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> String {
-    let pairs = bytes.chunks_exact(2).filter_map(|pair| pair.try_into().ok());
-    char::decode_utf16(pairs.map(unit))
-        .map(|char| char.unwrap_or(char::REPLACEMENT_CHARACTER))
-        .collect()
-}
-
 const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END ";
-const DASHES: &str = "-----";
 /// The maximum length of a word in a PEM label, which is the length of `CERTIFICATE`.
 const MAX_LABEL_WORD_LEN: usize = 11;
 /// The ASN.1 `SEQUENCE` tag, which is the first byte of DER certificates and keys.
@@ -311,26 +282,29 @@ mod tests {
     }
 
     #[test]
-    fn concatenated_files_are_fully_parsed() {
+    fn concatenated_files_are_fully_parsed_or_refused() {
         let key = rcgen::KeyPair::generate().unwrap().serialize_pem();
-        for file in [key.trim_end().to_owned(), format!("\u{feff}{key}")] {
-            assert_eq!(read(&file.repeat(3)), Ok(3));
+        assert_eq!(read(&key.repeat(3)), Ok(3));
+        let comment: String = key.lines().map(|line| format!("# {line}\n")).collect();
+        assert_eq!(read(&format!("{comment}{key}")), Ok(1));
+        for file in [key.trim_end().to_owned(), format!("\u{feff}{key}"), format!("{key}  ")] {
+            assert!(read(&file.repeat(3)).unwrap_err().contains("a line of its own"));
         }
     }
 
     #[test]
-    fn single_line_key_is_accepted_and_errors_do_not_leak_key() {
+    fn single_line_key_is_refused_without_being_shown() {
         let key = rcgen::KeyPair::generate().unwrap().serialize_pem();
         let key_prefix = &key.lines().nth(1).unwrap()[..12];
-        for separator in [" ", ""] {
+        for separator in [" ", "", "\\n"] {
             let line = key.replace('\n', separator);
-            assert_eq!(read(&line), Ok(1));
-            assert_eq!(read(&line.repeat(2)), Ok(2));
-            assert!(read(&format!("# {line}")).is_err(), "a commented-out key must be ignored");
-            let truncated = &line[..line.len() / 2];
-            for damaged in
-                [truncated, &line.replacen("KEY-----", "KEY", 1), &line.replace("Y-----", "Y--")]
-            {
+            for damaged in [
+                &line,
+                &line[..line.len() / 2],
+                &format!("# {line}"),
+                &line.replacen("KEY-----", "KEY", 1),
+                &line.replace("Y-----", "Y--"),
+            ] {
                 let message = read(damaged).unwrap_err();
                 assert!(!message.contains(key_prefix), "{message}");
             }

@@ -1,6 +1,9 @@
 //! Tests of loading certificates and keys: the formats written by common tools, reloading, and the
 //! errors for unusable files.
 
+#[path = "../../common/saved_forms.rs"]
+mod saved_forms;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -16,6 +19,7 @@ use tellwire::event::NodeEvent;
 use tellwire::node::Observed;
 use tellwire::transport::{Identity, IdentityError, Quic, Tls, Transport};
 
+use self::saved_forms::saved_forms;
 use super::{ask, double, node};
 use crate::common::diagnostics::{explained, single};
 use crate::common::pki::{Authority, Issued};
@@ -78,25 +82,17 @@ fn folder() -> (TempDir, Authority) {
     (folder, authority)
 }
 
-fn utf_16(text: &str) -> Vec<u8> {
-    std::iter::once(0xfeff).chain(text.encode_utf16()).flat_map(u16::to_le_bytes).collect()
-}
-
 #[test]
-fn pem_files_load_despite_encoding_and_whitespace_variations() {
+fn pem_files_load_in_every_saved_form() {
     let (folder, _) = folder();
     for name in ["node.pem", "node.key", "ca.pem"] {
         let text = fs::read_to_string(folder.0.join(name)).unwrap();
-        let indented: String = text.lines().map(|line| format!("  {line} \n")).collect();
-        for variant in [
-            format!("\u{feff}{text}").into_bytes(),
-            text.replace('\n', "\r\n").into_bytes(),
-            utf_16(&text.replace('\n', "\r\n")),
-            indented.into_bytes(),
-            text.trim_end().replace('\n', "\\n").into_bytes(),
-            format!("subject=CN = a node\n0 s:é\n{text}\nthe end").into_bytes(),
-        ] {
-            folder.write(name, &variant);
+        folder.write(name, [b"caf\xe9\n", text.as_bytes()].concat());
+        let error = folder.identity().unwrap_err().to_string();
+        assert!(error.contains(name) && error.contains("not valid UTF-8"), "{error}");
+        let annotated = format!("subject=CN = a node\n0 s:é\n{text}\nthe end");
+        for form in [saved_forms(&text), saved_forms(&annotated)].concat() {
+            folder.write(name, &form);
             assert!(folder.identity().is_ok(), "{name}: {:?}", folder.identity());
         }
     }

@@ -151,7 +151,7 @@ impl Members for LinkedMembers {
     }
 }
 
-/// Returns whether `peer` has an authenticated link to `member`, and its release answers queries.
+/// Returns whether `peer` has an authenticated link to `member`, and is built to answer queries.
 fn may_vouch(peer: &Peer, member: &UniqueAddress) -> bool {
     let answers_queries = peer.negotiation.lists::<KeyQuery>() == Some(true);
     let view = peer.view();

@@ -9,6 +9,8 @@ use std::str::FromStr;
 
 use super::keywords::{KEYWORDS, Keyword};
 use super::syntax::{self, Pair};
+use crate::config::decode_text;
+use crate::files::display_path;
 
 /// A function that looks up an environment variable.
 pub(super) type Environment<'a> = &'a dyn Fn(&str) -> Option<OsString>;
@@ -146,12 +148,16 @@ impl Options {
             None => SYSTEM_DIRECTORIES.iter().map(PathBuf::from).collect(),
         };
         let system_files = directories.iter().map(|directory| directory.join("pg_service.conf"));
-        let mut files = user_file
-            .into_iter()
-            .chain(system_files)
-            .filter_map(|file| fs::read_to_string(file).ok());
-        let section = files.find_map(|contents| section(&contents, name));
-        section.ok_or_else(|| format!("no service file defines the `service` `{name}`"))?
+        for file in user_file.into_iter().chain(system_files) {
+            let Ok(bytes) = fs::read(&file) else { continue };
+            let text = decode_text(&bytes).map_err(|error| {
+                format!("cannot use the service file {}: {error}", display_path(&file))
+            })?;
+            if let Some(section) = section(&text, name) {
+                return section;
+            }
+        }
+        Err(format!("no service file defines the `service` `{name}`"))
     }
 
     fn check(&self) -> Result<(), String> {

@@ -4,6 +4,8 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
+use crate::config::decode_text;
+
 /// Returns the password in the first line that matches a host, port, database and user.
 pub(super) fn find(file: &Path, wanted: [&str; 4]) -> io::Result<Option<Vec<u8>>> {
     let metadata = match fs::metadata(file) {
@@ -17,7 +19,10 @@ pub(super) fn find(file: &Path, wanted: [&str; 4]) -> io::Result<Option<Vec<u8>>
     if std::os::unix::fs::MetadataExt::mode(&metadata) & 0o077 != 0 {
         return Err(io::Error::other("other users have access to it; its mode must be 0600"));
     }
-    let contents = fs::read(file)?;
+    let bytes = fs::read(file)?;
+    let text = decode_text(&bytes);
+    // As in libpq, a password need not be text.
+    let contents = text.as_deref().map_or(&*bytes, str::as_bytes);
     let lines = contents.split(|byte| *byte == b'\n').filter(|line| !line.starts_with(b"#"));
     let mut lines = lines.map(|line| line.strip_suffix(b"\r").unwrap_or(line));
     Ok(lines.find_map(|line| password(line, wanted)))

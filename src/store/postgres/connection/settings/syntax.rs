@@ -8,6 +8,7 @@ use std::str::Chars;
 use percent_encoding::percent_decode_str;
 
 use super::keywords::Keyword;
+use crate::store::url::DatabaseUrl;
 
 /// An option as written. The value is bytes because a password need not be UTF-8.
 pub(super) struct Pair {
@@ -17,16 +18,16 @@ pub(super) struct Pair {
 
 /// Returns the options of a connection string. A later option overrides an earlier option.
 pub(super) fn parse(string: &str) -> Result<Vec<Pair>, &'static str> {
-    // Environment files often leave whitespace, quotes or a byte order mark around a value.
-    let string = string.trim_matches(|char: char| char.is_whitespace() || char == '\u{feff}');
-    let unquoted = |quote| string.strip_prefix(quote)?.strip_suffix(quote);
-    let string = unquoted('"').or_else(|| unquoted('\'')).unwrap_or(string);
-    match string.split_once("://") {
-        Some(("postgres" | "postgresql", rest)) => parse_url(rest),
-        Some((scheme, _)) if !scheme.contains('=') => Err(UNKNOWN_FORM),
-        _ if !string.is_empty() && !string.contains('=') => Err(UNKNOWN_FORM),
-        _ => parse_pairs(string).map(join_repeated_hosts),
+    let string = match DatabaseUrl::parse(string) {
+        DatabaseUrl::Postgres(rest) => return parse_url(rest),
+        DatabaseUrl::File(_) => return Err(UNKNOWN_FORM),
+        DatabaseUrl::Other(string) => string,
+    };
+    let before_url = string.split("://").next().unwrap_or_default();
+    if !string.is_empty() && !before_url.contains('=') {
+        return Err(UNKNOWN_FORM);
     }
+    parse_pairs(string).map(join_repeated_hosts)
 }
 
 impl Pair {

@@ -1,5 +1,9 @@
+use std::fs;
+use std::io::Write;
+
 use super::tls::Mode;
 use super::*;
+use crate::files::saved_forms::saved_forms;
 
 fn parse(string: &str) -> Result<Target, StoreError> {
     Target::parse_with_env(string, &|_| None)
@@ -29,6 +33,8 @@ fn remote_servers_require_tls_by_default() {
 fn syntax_beyond_libpq_is_accepted() {
     for (string, servers, password) in [
         (" \"postgres://shop:a@b@db-1:5433,db-2/shop\"\n", "db-1:5433,db-2", &b"a@b"[..]),
+        ("postgresql+asyncpg://shop:a@db/shop", "db", b"a"),
+        ("POSTGRES://shop:a@db/shop", "db", b"a"),
         ("postgres://shop:password=a&b@db/shop", "db", b"password=a&b"),
         ("postgres://shop:a/b?c#d@db/shop?sslmode=disable", "db", b"a/b?c#d"),
         ("postgres://shop:a?user=b@db/shop", "db", b"a?user=b"),
@@ -41,6 +47,47 @@ fn syntax_beyond_libpq_is_accepted() {
         let target = parse(string).unwrap();
         assert_eq!(target.name, format!("postgres://shop@{servers}/shop"));
         assert_eq!(target.settings.config.get_password(), Some(password), "{string}");
+    }
+}
+
+#[test]
+fn password_file_is_read_in_every_saved_form_and_as_bytes() {
+    let find = |contents: &[u8]| {
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        file.write_all(contents).unwrap();
+        passfile::find(file.path(), ["db", "5432", "shop", "ada"]).unwrap().unwrap()
+    };
+    for form in saved_forms("db:*:shop:ada:café\n") {
+        assert_eq!(find(&form), "café".as_bytes(), "{form:?}");
+    }
+    assert_eq!(find(b"db:*:shop:ada:caf\xe9\n"), b"caf\xe9");
+}
+
+#[test]
+fn service_file_is_read_in_every_saved_form() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let parse = |contents: &[u8]| {
+        fs::write(&file, contents).unwrap();
+        let environment = |name: &str| (name == "PGSERVICEFILE").then(|| file.path().into());
+        Target::parse_with_env("service=shop", &environment).map(|target| target.name.to_string())
+    };
+    for form in saved_forms("[shop]\nhost=db\nuser=ada\ndbname=shop\n") {
+        assert_eq!(parse(&form).unwrap(), "postgres://ada@db/shop");
+    }
+    let error = parse(b"[shop]\nuser=caf\xe9\n").unwrap_err().to_string();
+    assert!(error.contains(file.path().to_str().unwrap()), "{error}");
+}
+
+#[test]
+fn tls_files_are_read_in_every_saved_form() {
+    let issued = rcgen::generate_simple_self_signed(["db".to_owned()]).unwrap();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let options = ["sslrootcert", "sslcert", "sslkey"]
+        .map(|option| format!("{option}='{}'", file.path().display()));
+    for form in saved_forms(&(issued.cert.pem() + &issued.signing_key.serialize_pem())) {
+        fs::write(&file, form).unwrap();
+        let target = parse(&format!("host=db user=ada {}", options.join(" "))).unwrap();
+        assert_eq!(target.settings.tls.load().err(), None);
     }
 }
 
