@@ -1,14 +1,15 @@
 //! Configuration from environment variables, and changing single settings by path.
 
 use std::env;
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
+use std::fmt::Display;
 
-use serde::de::value::{Error as ValueError, MapAccessDeserializer, MapDeserializer};
-use serde::de::{Deserializer, IntoDeserializer, Visitor};
+use serde::de::value::{MapAccessDeserializer, MapDeserializer};
+use serde::de::{Deserializer, Expected, IntoDeserializer, Unexpected, Visitor};
 use serde::{Deserialize, forward_to_deserialize_any};
 
 use super::strategy::parse_strategy;
-use super::variable::Variable;
+use super::variable::{Variable, parse_bool};
 use super::{NodeBuilder, certificate};
 use crate::config::{SettingsGroup, distance};
 use crate::membership::ClusterSettings;
@@ -45,6 +46,11 @@ enum Tree<'a> {
     Branch(&'a str, Box<Tree<'a>>),
 }
 
+/// The error of a [`Tree`]. Unlike serde's own errors, it omits the value, which may be a secret.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct ValueError(String);
+
 impl NodeBuilder {
     /// Applies the environment variables whose names start with `prefix` and `_`. Other variables
     /// and empty variables are ignored.
@@ -52,6 +58,7 @@ impl NodeBuilder {
     /// | Variable | Equivalent |
     /// |---|---|
     /// | `SHOP_LISTEN`, `SHOP_ADVERTISE` | [`listen`](Self::listen), [`advertise`](Self::advertise) |
+    /// | `SHOP_DATABASE` | `database`, which needs the feature `store` |
     /// | `SHOP_SEEDS`, `SHOP_SEEDS_FILE` | [`seeds`](Self::seeds), separated by commas or spaces; [`seeds_file`](Self::seeds_file) |
     /// | `SHOP_MEMBERS_FILE` | [`members_file`](Self::members_file) |
     /// | `SHOP_ROLES` | [`roles`](Self::roles), separated by commas or spaces |
@@ -70,10 +77,7 @@ impl NodeBuilder {
     ///
     /// # Errors
     /// Returns [`VariableError`] if a value is invalid, or if a name is probably a misspelling of a
-    /// known variable.
-    ///
-    /// Some unknown variables only cause a logged warning: names that contain `SECRET`, `KEY` or
-    /// `TLS`, and names that differ from a known variable only in case.
+    /// known variable. The error omits the value, which may be a secret.
     // All code that parses single settings is `#[inline]`, so that only programs that call the code
     // compile it. The code is a large part of the library.
     #[inline]
@@ -113,57 +117,35 @@ impl NodeBuilder {
         environment: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<Self, VariableError> {
         let name_prefix = format!("{}_", prefix.trim_end_matches('_'));
-        let strip_prefix = |(name, value): (OsString, OsString)| {
-            let name = name.into_string().ok()?;
-            Some((name.strip_prefix(&name_prefix)?.to_owned(), value))
-        };
-        let mut variables = Vec::<(String, String)>::new();
-        let environment = environment
-            .into_iter()
-            .inspect(|(name, _)| warn_if_prefix_case_differs(name, &name_prefix));
-        for (name, value) in environment.filter_map(strip_prefix) {
-            let reason = "the value is not valid UTF-8".to_owned();
-            match value.into_string() {
-                Ok(value) => match unquote(&name, &value) {
-                    "" if ["SECRET", "SECRET_FILE"].contains(&&*name) => {
-                        tracing::warn!(
-                            "{name_prefix}{name} is empty and is ignored; it does not configure a \
-                             shared secret"
-                        );
-                    }
-                    "" => {}
-                    value => {
-                        reject_embedded_variable(Variable {
-                            prefix: &name_prefix,
-                            name: &name,
-                            value,
-                        })?;
-                        variables.push((name, value.to_owned()));
-                    }
-                },
-                Err(_) if known_variables().all(|known| known != name) => reject_misspelt(&name)
-                    .map_err(|reason| VariableError {
-                        name: format!("{name_prefix}{name}"),
-                        why: reason,
-                    })?,
-                Err(_) => {
-                    return Err(VariableError {
-                        name: format!("{name_prefix}{name}"),
-                        why: reason,
-                    });
+        let invalid = |name: &str, why| VariableError { name: format!("{name_prefix}{name}"), why };
+        let mut variables = Vec::new();
+        for (name, value) in environment {
+            let name = name.to_str().and_then(|name| name.strip_prefix(&name_prefix));
+            let Some(name) = name else { continue };
+            match value.to_str().map(|value| unquote(name, value)) {
+                Some("") if matches!(name, "SECRET" | "SECRET_FILE") => tracing::warn!(
+                    "{name_prefix}{name} is empty and is ignored; it does not configure a shared \
+                     secret"
+                ),
+                Some("") => {}
+                _ if known_variables().all(|known| known != name) => {
+                    reject_misspelt(name).map_err(|reason| invalid(name, reason))?;
+                    tracing::info!(
+                        name,
+                        "environment variable ignored: it is not a setting of the node"
+                    );
                 }
+                Some(value) => variables.push((name.to_owned(), value.to_owned())),
+                None => return Err(invalid(name, "the value is not valid UTF-8".to_owned())),
             }
         }
         variables.sort_by(|(one, _), (other, _)| sort_key(one).cmp(&sort_key(other)));
         warn_if_two_secrets(&variables, &name_prefix);
-        let mut builder = self.apply_tls_variables(&variables).map_err(|(name, reason)| {
-            VariableError { name: format!("{name_prefix}{name}"), why: reason }
-        })?;
+        let mut builder =
+            self.apply_tls_variables(&variables).map_err(|(name, reason)| invalid(name, reason))?;
         for (name, value) in &variables {
-            builder =
-                builder.apply_variable(Variable { prefix: &name_prefix, name, value }).map_err(
-                    |reason| VariableError { name: format!("{name_prefix}{name}"), why: reason },
-                )?;
+            let variable = Variable { prefix: &name_prefix, name, value };
+            builder = builder.apply_variable(variable).map_err(|reason| invalid(name, reason))?;
         }
         Ok(builder)
     }
@@ -180,17 +162,21 @@ impl NodeBuilder {
         let Variable { name, value, .. } = variable;
         let words = || value.split([',', ' ']).filter(|word| !word.is_empty()).map(str::to_owned);
         Ok(match name {
-            "LISTEN" => self.listen(variable.addresses()?),
-            "ADVERTISE" => self.advertise(variable.addresses()?),
-            "SEEDS" => self.seeds([variable.literal().and(variable.addresses())?]).overriding(),
-            "SEEDS_FILE" => self.seeds_file(variable.path()?).overriding(),
-            "MEMBERS_FILE" => self.members_file(variable.path()?),
+            "LISTEN" => self.listen(variable.endpoint()?),
+            "ADVERTISE" => self.advertise(variable.endpoint()?),
+            #[cfg(feature = "store")]
+            "DATABASE" => self.database(value),
+            #[cfg(not(feature = "store"))]
+            "DATABASE" => return Err("this program was built without the feature `store`".into()),
+            "SEEDS" => self.seeds([variable.seeds()?]).overriding(),
+            "SEEDS_FILE" => self.seeds_file(value).overriding(),
+            "MEMBERS_FILE" => self.members_file(value),
             "ROLES" => self.roles(words()).check_profile()?,
             "DATA_CENTRE" => self.data_centre(value).check_profile()?,
             "APP_VERSION" => self.app_version(value).check_profile()?,
             "SECRET" => self.shared_secret(variable.secret()?),
             "SECRET_FILE" => self.shared_secret(variable.contents()?),
-            "SECRET_FORMER" => self.change_secret(|secret| Ok(secret.or(variable.literal()?)))?,
+            "SECRET_FORMER" => self.change_secret(|secret| Ok(secret.or(variable.secret()?)))?,
             "SECRET_FORMER_FILE" => {
                 self.change_secret(|secret| Ok(secret.or(variable.contents()?)))?
             }
@@ -210,47 +196,13 @@ impl NodeBuilder {
                 let preset = Preset::deserialize(Tree::Leaf(&value.to_ascii_lowercase()));
                 self.preset(preset.map_err(|error| error.to_string())?)
             }
-            name => self.apply_setting(name, value)?,
-        })
-    }
-
-    #[inline]
-    fn apply_setting(mut self, name: &str, value: &str) -> Result<Self, String> {
-        let settings = set_by_variable(&mut self.settings, name, value)?;
-        let is_known = settings || set_by_variable(&mut self.cluster.settings, name, value)?;
-        if !is_known {
-            reject_misspelt(name)?;
-            if let Some(expected) = find_ignoring_case(name) {
-                tracing::warn!(
-                    name,
-                    expected,
-                    "environment variable ignored: its name must be uppercase"
-                );
-            } else if let Some(expected) = find_by_suffix(name) {
-                tracing::warn!(
-                    name,
-                    expected,
-                    "environment variable ignored: the setting has a longer name"
-                );
-            } else if is_security_related(name) {
-                let security_variables: Vec<_> = NON_SETTING_VARIABLES
-                    .iter()
-                    .filter(|known| is_security_related(known))
-                    .collect();
-                tracing::warn!(
-                    name,
-                    ?security_variables,
-                    "environment variable ignored: it is not a setting, and does not secure the \
-                     node"
-                );
-            } else {
-                tracing::info!(
-                    name,
-                    "environment variable ignored: it is not a setting of the node"
-                );
+            name => {
+                if !set_by_variable(&mut self.settings, name, value)? {
+                    set_by_variable(&mut self.cluster.settings, name, value)?;
+                }
+                self
             }
-        }
-        Ok(self)
+        })
     }
 
     /// Modifies the secret that other variables or the program have set.
@@ -308,47 +260,13 @@ fn set_by_variable<K: SettingsGroup + Clone>(
 /// belong to the application, and are allowed.
 #[inline]
 fn reject_misspelt(name: &str) -> Result<(), String> {
+    let name = name.to_ascii_uppercase();
     let similar =
-        known_variables().filter(|known| distance(name, known) <= known.len().min(10) / 5);
-    match similar.min_by_key(|known| distance(name, known)) {
+        known_variables().filter(|known| distance(&name, known) <= known.len().min(10) / 5);
+    match similar.min_by_key(|known| distance(&name, known)) {
         Some(known) => Err(format!("unknown variable; the closest match ends with {known}")),
         None => Ok(()),
     }
-}
-
-/// Rejects a value that contains a further variable. The further variable would have no effect, and
-/// a parse error would reveal its value. The application's own variables may have any value.
-#[inline]
-fn reject_embedded_variable(variable: Variable<'_>) -> Result<(), VariableError> {
-    let Variable { prefix, name, .. } = variable;
-    if !variable.contains_assignment() {
-        return Ok(());
-    }
-    let reason = "the value contains a further variable; put each variable on its own line";
-    if known_variables().any(|known| known == name) {
-        return Err(VariableError { name: format!("{prefix}{name}"), why: reason.to_owned() });
-    }
-    if variable.value.contains(prefix) {
-        tracing::warn!(name, reason, "environment variable may hide a setting");
-    }
-    Ok(())
-}
-
-/// Warns about a variable that is ignored because its prefix has the wrong case.
-#[inline]
-fn warn_if_prefix_case_differs(name: &OsStr, name_prefix: &str) {
-    if let Some(expected) = name.to_str().and_then(|name| correct_prefix_case(name, name_prefix)) {
-        tracing::warn!(?name, expected, "environment variable ignored: its name is case-sensitive");
-    }
-}
-
-/// Returns the intended variable name if the prefix of `name` differs from `name_prefix` only in
-/// case.
-fn correct_prefix_case(name: &str, name_prefix: &str) -> Option<String> {
-    let (prefix, rest) = name.split_at_checked(name_prefix.len())?;
-    let differs_in_case = prefix != name_prefix && prefix.eq_ignore_ascii_case(name_prefix);
-    let expected = find_ignoring_case(rest).filter(|_| differs_in_case)?;
-    Some(format!("{name_prefix}{expected}"))
 }
 
 /// Returns the sort key that orders the variables. The preset comes first. The rest are ordered by
@@ -364,26 +282,6 @@ fn warn_if_two_secrets(variables: &[(String, String)], name_prefix: &str) {
         let name = format!("{name_prefix}SECRET");
         tracing::warn!(name, "environment variable ignored: SECRET_FILE takes precedence");
     }
-}
-
-/// Returns the known variable that matches `name` when case is ignored.
-#[inline]
-fn find_ignoring_case(name: &str) -> Option<String> {
-    known_variables().find(|known| known.eq_ignore_ascii_case(name))
-}
-
-/// Returns the variable of a setting that ends with `name`, if `name` has several words.
-#[inline]
-fn find_by_suffix(name: &str) -> Option<String> {
-    let suffix = name.contains('_').then(|| format!("_{name}"))?;
-    setting_paths().map(|path| variable_name(&path)).find(|known| known.ends_with(&suffix))
-}
-
-/// Returns whether a variable's name suggests a secret or a certificate. Such a variable may belong
-/// to the application, or may have been meant to secure the node.
-fn is_security_related(name: &str) -> bool {
-    let name = name.to_ascii_uppercase();
-    name.contains("SECRET") || name.contains("TLS") || name.split('_').any(|word| word == "KEY")
 }
 
 /// Returns the names of all known variables, without the prefix.
@@ -409,6 +307,24 @@ fn names<K: SettingsGroup>() -> Vec<String> {
 /// Converts the path of a setting to its variable name.
 fn variable_name(path: &str) -> String {
     path.replace('.', "_").to_ascii_uppercase()
+}
+
+impl serde::de::Error for ValueError {
+    fn custom<T: Display>(message: T) -> Self {
+        Self(message.to_string())
+    }
+
+    fn invalid_type(_: Unexpected<'_>, expected: &dyn Expected) -> Self {
+        Self(format!("invalid value; expected {expected}"))
+    }
+
+    fn invalid_value(value: Unexpected<'_>, expected: &dyn Expected) -> Self {
+        Self::invalid_type(value, expected)
+    }
+
+    fn unknown_variant(_: &str, expected: &'static [&'static str]) -> Self {
+        Self(format!("invalid value; expected one of: {}", expected.join(", ")))
+    }
 }
 
 impl<'de, 'a: 'de> IntoDeserializer<'de, ValueError> for Tree<'a> {
@@ -475,8 +391,15 @@ impl<'de, 'a: 'de> Deserializer<'de> for Tree<'a> {
         }
     }
 
+    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ValueError> {
+        match self {
+            Self::Leaf(text) => visitor.visit_bool(parse_bool(text).map_err(ValueError)?),
+            Self::Branch(..) => self.deserialize_any(visitor),
+        }
+    }
+
     parse! {
-        deserialize_bool visit_bool, deserialize_u8 visit_u8, deserialize_u16 visit_u16,
+        deserialize_u8 visit_u8, deserialize_u16 visit_u16,
         deserialize_u32 visit_u32, deserialize_u64 visit_u64, deserialize_i64 visit_i64,
         deserialize_f64 visit_f64
     }
@@ -491,6 +414,7 @@ impl<'de, 'a: 'de> Deserializer<'de> for Tree<'a> {
 const NON_SETTING_VARIABLES: &[&str] = &[
     "LISTEN",
     "ADVERTISE",
+    "DATABASE",
     "SEEDS",
     "SEEDS_FILE",
     "MEMBERS_FILE",
@@ -553,7 +477,7 @@ mod tests {
             ("SHOP_STATE_PUSH_TO", "all"),
             ("SHOP_DOWNING_STABLE_AFTER", "fixed = 20s"),
             ("SHOP_PRESET", "wan"),
-            ("SHOP_DATABASE", "postgres://elsewhere"),
+            ("SHOP_DATABASE_URL", "postgres://elsewhere"),
             ("SHOP_KEYBOARD", "qwertz"),
             ("SHOP_APP_VERSION", "\"\""),
             ("SHOPPING_LISTEN", "nowhere"),
@@ -600,10 +524,13 @@ mod tests {
             ("SHOP_SERCET", "x", "closest match ends with SECRET"),
             ("SHOP_LISTNE", "x", "closest match ends with LISTEN"),
             ("SHOP_SEDES", "x", "closest match ends with SEEDS"),
-            ("SHOP_OUTBOX_MAX_BYTES", "many", "SHOP_OUTBOX_MAX_BYTES: invalid size `many`"),
-            ("SHOP_ASSOCIATION_PING_INTERVAL", "5", "write \"5s\""),
-            ("SHOP_OUTBOX_MAX_FRAMES", "few", "few"),
-            ("SHOP_PRESET", "moon", "`moon`"),
+            ("SHOP_secret", "x", "closest match ends with SECRET"),
+            ("SHOP_OUTBOX_MAX_BYTES", "many", "MAX_BYTES: invalid value; expected a size"),
+            ("SHOP_ASSOCIATION_PING_INTERVAL", "5", "expected a duration with a unit"),
+            ("SHOP_OUTBOX_MAX_FRAMES", "few", "MAX_FRAMES: invalid value; expected"),
+            ("SHOP_PRESET", "moon", "local, lan, wan"),
+            ("SHOP_LISTEN", "2551", "tcp://host:2551"),
+            ("SHOP_SEEDS", "a:2551, b", "tcp://host:2551"),
             ("SHOP_ALLOW_PLAINTEXT", "maybe", "neither true nor false"),
             ("SHOP_APP_VERSION", "1 0", "SHOP_APP_VERSION: "),
             ("SHOP_SECRET_FILE", "/nowhere/at/all", "use SHOP_SECRET to give the text directly"),
@@ -618,102 +545,65 @@ mod tests {
     }
 
     #[test]
-    fn two_variables_on_one_line_are_rejected_without_leaking_value() {
-        let first = [
-            ("SHOP_OUTBOX_MAX_BYTES", "32MiB"),
-            ("SHOP_SEEDS", "a:2551"),
-            ("SHOP_LISTEN", "tcp://a:2551"),
-            ("SHOP_MEMBERS_FILE", "members"),
-            ("SHOP_TLS_CA", "ca.pem"),
-        ];
-        for (name, value) in first {
-            for further in [" SHOP_SECRET=", ";SHOP_SECRET=", ",SHOP_SECRET=", "\r\nPASSWORD="] {
-                let error = builder(&[(name, &format!("{value}{further}6f1ed"))]).unwrap_err();
-                assert!(error.contains("further") && !error.contains("6f1ed"), "{error}");
+    fn errors_never_contain_the_value() {
+        let secret = "6f1ed002ab5595859014ebf0951522d9";
+        for name in known_variables() {
+            for start in ["", "32MiB SHOP_SECRET=", "a:2551 SHOP_SECRET=", "fixed="] {
+                let result = builder(&[(&format!("SHOP_{name}"), &format!("{start}{secret}"))]);
+                let error = result.err().unwrap_or_default();
+                assert!(!error.contains("6f1ed"), "{error}");
+                // Otherwise `start` would report the invalid address, and quote it.
+                let is_address = ["LISTEN", "ADVERTISE", "SEEDS"].contains(&&*name);
+                assert!(!is_address || !error.is_empty(), "{name}={start}");
             }
         }
-        let secret = "6f1ed002ab5595859014ebf0951522d9";
-        assert!(builder(&[("SHOP_SECRET", &format!("{secret} SHOP_ROLES=web"))]).is_err());
-        let base64 = format!("{secret}\nQUJDRA==");
-        let others = [
-            ("SHOP_SECRET", &*base64),
-            ("SHOP_DOWNING_STRATEGY", "keep-majority role=db"),
-            ("SHOP_COMMAND", "env SHOP_ROLES=web"),
-        ];
-        assert_eq!(builder(&others).map(drop), Ok(()));
-        let folder = tempfile::tempdir().unwrap();
-        let [new, existing] =
-            ["O=Shop,CN=web", "O=Shop, CN=web"].map(|name| folder.path().join(name));
-        std::fs::write(&existing, "").unwrap();
-        for path in [new, existing] {
-            assert_eq!(builder(&[("SHOP_MEMBERS_FILE", path.to_str().unwrap())]).map(drop), Ok(()));
-        }
     }
 
     #[test]
-    fn placeholder_secret_is_detected_but_accepted() {
-        use super::super::variable::is_placeholder;
-
-        let name = "THE_SECRET_OF_THE_WHOLE_CLUSTER_OF_THE_SHOP";
-        for [open, close] in [["${", "}"], ["$(", ")"], ["$", ""], ["{{ .", " }}"]] {
-            let value = format!("{open}{name}{close}");
-            assert!(is_placeholder(&value), "{value}");
-            assert!(builder(&[("SHOP_SECRET", &value)]).unwrap().secret.is_some());
-        }
-        assert!(!is_placeholder("$k3+yRZzQv1c0bX8m2Jt5w==}"));
+    fn path_of_a_file_is_not_used_as_a_secret() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let error = builder(&[("SHOP_SECRET", file.path().to_str().unwrap())]).unwrap_err();
+        assert!(error.contains("SHOP_SECRET_FILE"), "{error}");
+        assert!(builder(&[("SHOP_SECRET", "/k3+yRZzQv1c0bX8m2Jt5w==")]).is_ok());
     }
 
     #[test]
-    fn lowercase_names_are_matched_to_intended_variables() {
-        for name in ["secret", "Secret_File", "outbox_max_bytes"] {
-            assert_eq!(find_ignoring_case(name), Some(name.to_ascii_uppercase()));
-            assert_eq!(reject_misspelt(name), Ok(()));
-        }
-        assert_eq!(find_ignoring_case("database"), None);
-        for name in ["shop_secret_file", "Shop_Secret_File", "shop_SECRET_FILE"] {
-            assert_eq!(correct_prefix_case(name, "SHOP_").as_deref(), Some("SHOP_SECRET_FILE"));
-        }
-        for name in ["SHOP_SECRET_FILE", "SHOP_secret_file", "shop_database", "shop", "läden"] {
-            assert_eq!(correct_prefix_case(name, "SHOP_"), None, "{name}");
-        }
-        assert!(is_security_related("database_secret"));
-        assert_eq!(find_by_suffix("MAX_LINK_AGE").as_deref(), Some("ASSOCIATION_MAX_LINK_AGE"));
-        assert_eq!(find_by_suffix("TIMEOUT"), None, "a one-word name belongs to the application");
-    }
-
-    #[test]
-    fn value_meant_for_other_variable_is_rejected_with_hint() {
-        let folder = tempfile::tempdir().unwrap();
-        let existing = folder.path().join("secret");
-        let secret = "6f1ed002ab5595859014ebf0951522d9";
-        std::fs::write(&existing, secret).unwrap();
-        let existing = existing.to_str().unwrap();
-        let missing = folder.path().join("missing");
-        for (name, value, other) in [
-            ("SHOP_SECRET", existing, "SHOP_SECRET_FILE"),
-            ("SHOP_SECRET", missing.to_str().unwrap(), "SHOP_SECRET_FILE"),
-            ("SHOP_SECRET", "/no-such-folder/of/this.shop", "SHOP_SECRET_FILE"),
-            ("SHOP_SECRET_FILE", secret, "SHOP_SECRET"),
-            ("SHOP_SECRET_FORMER", existing, "SHOP_SECRET_FORMER_FILE"),
-            ("SHOP_SECRET_FORMER_FILE", secret, "SHOP_SECRET_FORMER"),
-            ("SHOP_SEEDS", existing, "SHOP_SEEDS_FILE"),
-            ("SHOP_SEEDS", secret, "SHOP_SECRET"),
-            ("SHOP_LISTEN", secret, "SHOP_SECRET"),
-            ("SHOP_ADVERTISE", secret, "SHOP_SECRET"),
-            ("SHOP_SEEDS_FILE", "tcp://a:2551", "SHOP_SEEDS"),
-            ("SHOP_MEMBERS_FILE", "a:2551", "SHOP_SEEDS"),
-            ("SHOP_SECRET_OPTIONAL", secret, "neither"),
+    fn settings_and_flags_accept_the_same_booleans() {
+        for (words, expected) in [
+            (["true", "True", "1", "yes", "ON"], true),
+            (["false", "False", "0", "no", "OFF"], false),
         ] {
-            let present = ("SHOP_SECRET", "1d3e7d2c6ab14f51b0a0fb2ad06ad1f5");
-            let mut variables = vec![(name, value)];
-            variables.extend(name.contains("FORMER").then_some(present));
-            let error = builder(&variables).unwrap_err();
-            let (_, reason) = error.split_once(&format!("{name}: ")).unwrap();
-            assert!(reason.contains(&format!("{other} ")) && !reason.contains(value), "{error}");
+            for word in words {
+                let node =
+                    builder(&[("SHOP_FAILOVER_ENABLED", word), ("SHOP_ALLOW_PLAINTEXT", word)]);
+                let node = node.unwrap();
+                let allows_plaintext =
+                    node.listen_plan.plaintext == crate::transport::PlaintextPolicy::Anywhere;
+                assert_eq!(
+                    [node.cluster.settings.failover.enabled, allows_plaintext],
+                    [expected; 2]
+                );
+            }
         }
-        for secret in ["/k3+yRZzQv1c0bX8m2Jt5w==", "tmp3/k3+yRZzQv1c0bX8m2Jt5w=="] {
-            assert!(builder(&[("SHOP_SECRET", secret)]).is_ok(), "a secret may look like a path");
-        }
+    }
+
+    #[cfg(feature = "store")]
+    #[tokio::test]
+    async fn database_variable_overrides_the_database_of_the_program() {
+        let folder = tempfile::tempdir().unwrap();
+        let [default, chosen] = ["shop.db", "production.db"].map(|name| folder.path().join(name));
+        let variables = [("SHOP_DATABASE".into(), format!("file:{}", chosen.display()).into())];
+        let node =
+            NodeBuilder::new("Shop".to_owned()).database(format!("file:{}", default.display()));
+        let node = node.apply_variables("SHOP", variables).unwrap().start().await.unwrap();
+        node.shutdown(Duration::ZERO).await;
+        assert!(chosen.exists() && !default.exists());
+    }
+
+    #[cfg(not(feature = "store"))]
+    #[test]
+    fn database_variable_is_refused_without_the_feature() {
+        assert!(builder(&[("SHOP_DATABASE", "file:shop.db")]).unwrap_err().contains("`store`"));
     }
 
     #[test]
