@@ -238,9 +238,7 @@ async fn parked_records_are_listed_and_retried() {
         assert_eq!(inbox.recv().await.as_deref(), Some(bill));
     }
     let shown = run_ok(&["-n", &address, "parked"]).await;
-    // The released names of the commands remain as aliases.
-    assert_eq!(run_ok(&["-n", &address, "set-aside"]).await.lines().count(), shown.lines().count());
-    assert_eq!(run_ok(&["-n", &address, "try-again", "nothing", "--json"]).await, "0\n");
+    assert_eq!(run_ok(&["-n", &address, "retry", "nothing", "--json"]).await, "0\n");
     assert_eq!(shown.lines().count(), 3, "{shown}");
     for word in ["bills", "/user/printer", "no paper"] {
         assert!(shown.contains(word), "{shown}");

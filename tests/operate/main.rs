@@ -25,6 +25,7 @@ mod passwords;
 mod protocols;
 mod recording;
 mod root_causes;
+mod saved_files;
 mod signals;
 mod state_page;
 mod states;

@@ -9,6 +9,7 @@ use clap_complete::Shell;
 use tellwire::admin::lacks_entity_key;
 use tellwire::diagnostic::Code;
 use tellwire::event::Reason;
+use tellwire_proto::config::parse_duration;
 
 use crate::error::exit_with;
 
@@ -81,7 +82,7 @@ pub(crate) struct ConnectOptions {
     /// a trailing `*` matches any suffix
     #[arg(long, global = true, env = "TELLWIRE_ALLOW", value_name = "NAMES")]
     pub(crate) allow: Option<String>,
-    /// Timeout for the reply to `ask`, in seconds
+    /// Timeout for the reply to `ask`, in seconds or as a duration such as 500ms
     #[arg(
         long,
         global = true,
@@ -179,7 +180,7 @@ pub(crate) enum Command {
         /// Include message payloads, which `replay` needs
         #[arg(long)]
         payloads: bool,
-        /// Stop after this many seconds
+        /// Stop after this many seconds, or after a duration such as 5m
         #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
         seconds: Option<Duration>,
     },
@@ -218,14 +219,12 @@ pub(crate) enum Command {
         entity: Option<String>,
     },
     /// List the journal records or entity messages parked after repeated failures, up to 1,000
-    #[command(alias = "set-aside")]
     Parked {
         /// List the reminders and posts of this entity kind instead of journal records
         #[arg(long)]
         kind: Option<String>,
     },
     /// Redeliver parked records to their followers, or parked messages to their entities
-    #[command(alias = "try-again")]
     Retry {
         /// The journal's name
         #[arg(required_unless_present = "kind", conflicts_with_all = ["kind", "id"])]
@@ -359,10 +358,13 @@ pub(crate) fn split_address(path: &str) -> Option<(&str, &str)> {
     path[scheme..end].contains(':').then(|| path.split_at(end))
 }
 
-fn parse_seconds(text: &str) -> Result<Duration, String> {
-    let number = text.trim().trim_end_matches('s').trim_end();
-    let seconds = number.parse().map_err(|_| "expected a number of seconds")?;
-    Duration::try_from_secs_f64(seconds).map_err(|error| error.to_string())
+/// Parses a number of seconds, or a duration with units.
+fn parse_seconds(text: &str) -> Result<Duration, &'static str> {
+    let duration = match text.trim().parse() {
+        Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
+        Err(_) => parse_duration(text.trim()),
+    };
+    duration.ok_or("expected a number of seconds, or a duration such as 500ms")
 }
 
 /// The default for `--node`: a node on this machine.

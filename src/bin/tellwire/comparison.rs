@@ -204,8 +204,7 @@ impl Outcome {
 /// Formats a payload as JSON if possible, and otherwise in hexadecimal.
 fn format_payload(message: &Encoded) -> String {
     let bytes = || {
-        let hex: String =
-            message.payload.iter().take(MAX_HEX_BYTES).map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(&message.payload[..message.payload.len().min(MAX_HEX_BYTES)]);
         format!("{hex} ({} bytes of {})", message.payload.len(), message.wire_name)
     };
     message.to_json().map_or_else(bytes, |value| value.to_string())

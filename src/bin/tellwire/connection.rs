@@ -40,9 +40,7 @@ impl Connection {
         options: &ConnectOptions,
         command: &Command,
     ) -> Result<Self, CliError> {
-        let mut credentials = Credentials::load(options)?;
-        credentials.transports.is_for_actors =
-            matches!(command, Command::Tell(_) | Command::Ask(_) | Command::Replay { .. });
+        let credentials = Credentials::load(options)?;
         if let Some(url) = options.database.as_deref().filter(|url| !url.trim().is_empty()) {
             return Self::open_through(url, options, command, credentials).await;
         }
@@ -295,8 +293,7 @@ fn link_error(node: &Node, address: &Address) -> Option<LinkError> {
 
 /// Strips the characters that tend to be copied along with an address, and the incarnation.
 fn normalize(name: &str) -> String {
-    let is_stray =
-        |letter: char| letter.is_whitespace() || matches!(letter, '"' | '\'' | '\u{feff}' | '/');
+    let is_stray = |letter: char| letter.is_whitespace() || matches!(letter, '"' | '\'' | '/');
     name.trim_matches(is_stray).split('#').next().unwrap_or_default().to_owned()
 }
 

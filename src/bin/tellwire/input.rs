@@ -2,6 +2,8 @@
 
 use std::io::{self, Read};
 
+use tellwire_proto::config::decode_text;
+
 /// Reads text, or returns `None` as soon as more than `limit` bytes of it are not whitespace.
 ///
 /// Whitespace has a separate, higher limit, because `state` prints indented JSON.
@@ -11,10 +13,11 @@ pub(crate) fn read_within(mut source: impl Read, limit: usize) -> io::Result<Opt
     loop {
         let start = bytes.len();
         if source.by_ref().take(CHUNK_BYTES).read_to_end(&mut bytes)? == 0 {
-            let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
-            return String::from_utf8(bytes).map(Some).map_err(invalid);
+            return Ok(Some(decode_text(&bytes)?.into_owned()));
         }
-        significant += bytes[start..].iter().filter(|byte| !byte.is_ascii_whitespace()).count();
+        // In UTF-16, a zero byte pads each ASCII character.
+        let is_significant = |byte: &&u8| **byte != 0 && !byte.is_ascii_whitespace();
+        significant += bytes[start..].iter().filter(is_significant).count();
         if significant > limit || bytes.len() - significant > MAX_WHITESPACE_BYTES {
             return Ok(None);
         }

@@ -116,7 +116,7 @@ pub(crate) async fn down(
     let missed = || report.missed.iter().find(|node| matches_node(member, node))?.parse().ok();
     let address = find_member(member, &report.members).or_else(missed);
     let address = address.ok_or_else(|| not_a_member(member, &report))?;
-    let warnings = admin.down_with_warnings(&address).await?;
+    let warnings = admin.down(&address).await?;
     if as_json {
         return json(&true);
     }

@@ -7,6 +7,7 @@ use std::path::Path;
 use serde::Serialize;
 use tellwire::admin::{Direction, MessageKind, RecordedMessage, RecordingHead};
 use tellwire::node::Encoded;
+use tellwire_proto::config::decode_text;
 
 use crate::error::CliError;
 use crate::output::{format_time, json, line};
@@ -28,8 +29,9 @@ pub(crate) struct RecordingWriter<'a> {
 impl RecordingFile {
     pub(crate) fn read(path: &Path) -> Result<Self, CliError> {
         let file_error = |reason: String| CliError::in_file(path, reason);
-        let text = std::fs::read_to_string(path).map_err(|error| file_error(error.to_string()))?;
-        let lines = text.trim_start_matches('\u{feff}').lines().enumerate();
+        let bytes = std::fs::read(path).map_err(|error| file_error(error.to_string()))?;
+        let text = decode_text(&bytes).map_err(|error| file_error(error.to_string()))?;
+        let lines = text.lines().enumerate();
         let mut lines = lines.filter(|(_, line)| !line.trim().is_empty()).peekable();
         let header = lines.next().and_then(|(_, line)| serde_json::from_str(line).ok());
         let header: RecordingHead = header.unwrap_or_default();

@@ -7,6 +7,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use tellwire::admin::{Direction, MessageKind, RecordedMessage, RecordingHead};
+use tellwire::bindings::RemoteRefExt;
 use tellwire::codec::MADE;
 use tellwire::node::{AskError, Encoded, TellError};
 use tokio::task::JoinSet;

@@ -283,14 +283,14 @@ impl StateArgs {
             Some(file) => File::open(file)
                 .and_then(|source| read_within(source, MAX_STATE_BYTES))
                 .map_err(|error| CliError::in_file(file, error))?,
-            None if argument == "-" => read_within(std::io::stdin(), MAX_STATE_BYTES)?,
+            None if argument == "-" => read_within(std::io::stdin(), MAX_STATE_BYTES)
+                .map_err(|error| CliError::usage(format!("standard input: {error}")))?,
             None => Some(argument.clone()),
         };
         let text = text.ok_or_else(|| {
             CliError::Refused(format!("the new state exceeds the limit of {MAX_STATE_BYTES} bytes"))
         })?;
-        let text = text.trim_start_matches('\u{feff}');
-        self.parse_state(text).map(Some)
+        self.parse_state(&text).map(Some)
     }
 
     fn parse_state(&self, text: &str) -> Result<StateText, CliError> {

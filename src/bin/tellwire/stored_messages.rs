@@ -29,7 +29,7 @@ pub(crate) fn print(messages: &[PendingReport], as_json: bool) -> Result<(), Cli
 
 /// Names the entity kinds that have parked messages, below the list of parked journal records.
 pub(crate) async fn mention_parked(admin: &Admin) {
-    // A node that runs an older version may not know the query.
+    // This is only a hint, so a failed query must not fail the command.
     for report in admin.entities().await.unwrap_or_default() {
         if report.stored.is_some_and(|stored| stored.parked > 0) {
             let kind = report.kind;

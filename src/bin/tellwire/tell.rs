@@ -8,6 +8,7 @@ use tellwire::RemoteRef;
 use tellwire::admin::entity_at;
 use tellwire::codec::{Bincode, Codec, RemoteMessage};
 use tellwire::node::{AskError, Encoded, Observed};
+use tellwire_proto::config::decode_text;
 use tokio::time::timeout;
 
 use crate::arguments::MessageArgs;
@@ -73,7 +74,7 @@ pub(crate) async fn ask(
 }
 
 /// Warns if the node's type ignores a key of the message. The message is sent in any case, because
-/// a node may have no admin service, or one of an earlier release.
+/// a node may have no admin service.
 async fn warn_of_ignored_keys(connection: &Connection, wire_name: &str, message: &[u8]) {
     let Ok(message) = std::str::from_utf8(message) else { return };
     if !wire_name.starts_with("json:") || !message.contains('{') {
@@ -95,7 +96,7 @@ fn non_json_reply_error(reply: &Encoded) -> CliError {
     let name = &reply.wire_name;
     let size = reply.payload.len();
     let remedy = if name.contains(".made.") {
-        "upgrade that node, or build it with the feature `admin`"
+        "build that node with the feature `admin`"
     } else {
         "add Json to the `codecs` of that type"
     };
@@ -125,13 +126,14 @@ fn encode(args: &MessageArgs) -> Result<(String, Vec<u8>), CliError> {
 }
 
 fn read_json(message: &str) -> Result<Box<RawValue>, CliError> {
-    let mut text = message.to_owned();
-    if message == "-" {
-        text.clear();
-        std::io::stdin().read_to_string(&mut text)?;
-    }
-    let text = text.trim_start_matches('\u{feff}').trim();
-    serde_json::from_str(text)
+    let mut bytes = Vec::new();
+    let text = if message == "-" {
+        std::io::stdin().read_to_end(&mut bytes)?;
+        decode_text(&bytes).map_err(|error| CliError::usage(format!("standard input: {error}")))?
+    } else {
+        message.into()
+    };
+    serde_json::from_str(text.trim())
         .map_err(|error| CliError::usage(format!("the message is not valid JSON: {error}")))
 }
 

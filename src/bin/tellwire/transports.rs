@@ -28,9 +28,6 @@ pub(crate) struct Transports {
     tls: Option<Tls>,
     /// Maps a node's advertised address to the address to dial.
     dial_addresses: Arc<Mutex<HashMap<Address, Address>>>,
-    /// Whether the subcommand only sends messages to actors, which does not require operator
-    /// access.
-    pub(crate) is_for_actors: bool,
 }
 
 /// The transport for advertised addresses with a given scheme. The node may also listen on other
@@ -43,7 +40,7 @@ struct SchemeTransport {
 
 impl Transports {
     pub(crate) fn new(tls: Option<Tls>) -> Self {
-        Self { tcp: TcpTransport::new(), tls, dial_addresses: Arc::default(), is_for_actors: false }
+        Self { tcp: TcpTransport::new(), tls, dial_addresses: Arc::default() }
     }
 
     /// Returns the default scheme, for node names without a scheme.
@@ -124,10 +121,8 @@ impl Transports {
         address: &Address,
     ) -> Result<(), CliError> {
         // `of_no_service` pings a path without a service, which a node does not treat as an
-        // unauthorized admin query. The path is used only where needed, because older versions turn
-        // such a ping into a dead letter.
-        let admin = if self.is_for_actors { Admin::of_no_service } else { Admin::new };
-        match admin(node, address).map_err(CliError::usage)?.ping().await {
+        // unauthorized admin query.
+        match Admin::of_no_service(node, address).map_err(CliError::usage)?.ping().await {
             Err(error @ AdminError::Ask { .. }) => Err(error.into()),
             // Any response, including a refusal, shows that the node is running.
             _ => Ok(()),

@@ -3,9 +3,25 @@
 #[path = "../../../../tests/common/generated.rs"]
 mod generated;
 
-use clap::{Arg, Command, CommandFactory};
+use std::time::Duration;
+
+use clap::{Arg, Command, CommandFactory, Parser};
 
 use super::{Arguments, EXIT_CODES};
+
+#[test]
+fn wait_takes_seconds_or_a_duration() {
+    let wait = |text| {
+        let arguments = Arguments::try_parse_from(["tellwire", "members", "--wait", text]);
+        arguments.ok().map(|arguments| arguments.options.wait)
+    };
+    for (text, millis) in
+        [("5", 5_000), ("0.5", 500), ("2 s", 2_000), ("500ms", 500), ("1m", 60_000)]
+    {
+        assert_eq!(wait(text), Some(Duration::from_millis(millis)), "{text}");
+    }
+    assert_eq!(["", "soon", "nan", "5 potatoes"].map(wait), [None; 4]);
+}
 
 #[test]
 fn command_line_reference_is_current() {
