@@ -39,7 +39,7 @@ class PublishError(TellError):
     """A message could not be published, and was not sent."""
 
     reason: str = ""
-    """One of `invalid_name`, `not_allowed`, `unsupported` and `stopped`."""
+    """One of `invalid_name`, `not_allowed` and `stopped`."""
 
 
 class SubscribeError(Error):

@@ -76,9 +76,11 @@ class Node(HostingMethods, QueryMethods):
         secret: A shared secret that peers must know in order to connect.
         allow_plaintext: Whether to allow unencrypted links to other machines.
         preset: The timing preset: `local`, `lan` or `wan`.
-        settings: Individual settings by name, such as `{"outbox.max_bytes": "32MiB"}`.
+        settings: Individual settings by name, such as `{"outbox.max_bytes": "32MiB"}`. A duration
+            may be a `timedelta`.
         env: A prefix for environment variables that override the arguments. With `SEARCH`, the node
-            reads `SEARCH_SEEDS`, `SEARCH_LISTEN` and so on.
+            reads `SEARCH_SEEDS`, `SEARCH_LISTEN` and so on. `SEARCH_DATABASE` is read when the node
+            is created, and the other variables when the node starts.
         tls: The files for the TLS transport.
         admin: Whether to accept administrative requests from trusted peers.
         allow_subscribers: Whether trusted clients may subscribe to all groups through this member,
@@ -155,6 +157,8 @@ class Node(HostingMethods, QueryMethods):
             "network": None,
             "clock": None,
         }
+        # Kinds choose their store when they are declared, which is before the node starts.
+        self._options["database"] = self._variable("DATABASE") or database
         self._messages = None if messages is None else list(messages)
         self._actors: dict[str, Actor] = {}
         self._actors_lock = threading.RLock()
@@ -624,6 +628,8 @@ class Node(HostingMethods, QueryMethods):
         """Reset the shutdown state, and return the options for `_native.start`."""
         if self._native is not None:
             raise RuntimeError("the node is already running")
+        if self._variable("DATABASE") not in (None, self._options["database"]):
+            raise StartError(f"set {self._variable_name('DATABASE')} before creating the node")
         self._is_shutting_down = self._has_unfinished_work = False
         kinds = declared(self._messages)
         self._names = {kind.name for kind in kinds}
@@ -648,10 +654,8 @@ class Node(HostingMethods, QueryMethods):
         if self._finds_pods:
             raise StartError("a member in a pod needs `listen` and `advertise`, with the pod's IP")
         seeds = [*options["seeds"], *(self._variable("SEEDS") or "").replace(",", " ").split()]
-        for seed in seeds:
-            if not _is_local(seed):
-                text = f"seed {seed} is on another machine; set `listen` to a reachable endpoint"
-                raise StartError(text)
+        if not all(map(_is_local, seeds)):
+            raise StartError("a seed is on another machine; set `listen` to a reachable endpoint")
         return "tls://127.0.0.1:0" if options["tls"] else "tcp://127.0.0.1:0"
 
     @property
@@ -667,11 +671,19 @@ class Node(HostingMethods, QueryMethods):
             if port.isdecimal() and port != "0":
                 self._options[name] = moved = f"{host}:{int(port) + offset}"
                 if variable:
-                    os.environ[f"{self._options['env']}_{name.upper()}"] = moved
+                    os.environ[self._variable_name(name.upper())] = moved
 
     def _variable(self, name: str) -> str | None:
-        prefix = self._options["env"]
-        return os.environ.get(f"{prefix}_{name}") if prefix else None
+        """Return the value of a variable as the extension reads it, or `None` if it is empty."""
+        if not self._options["env"]:
+            return None
+        value = os.environ.get(self._variable_name(name), "").strip()
+        if value.startswith(("'", '"')) and value.find(value[0], 1) == len(value) - 1:
+            value = value[1:-1].strip()
+        return value or None
+
+    def _variable_name(self, name: str) -> str:
+        return f"{self._options['env'].rstrip('_')}_{name}"
 
     # References and cluster state
 
@@ -772,7 +784,9 @@ def _is_local(seed: str) -> bool:
 
 
 def _format_setting(value: object) -> str:
-    return str(value).lower() if isinstance(value, bool) else str(value)
+    if isinstance(value, timedelta):
+        return f"{value.days}d {value.seconds}s {value.microseconds}us"
+    return str(value)
 
 
 def _is_rerun(registered: Actor | None, actor: Actor) -> bool:

@@ -1,4 +1,4 @@
-"""Measures the Python results in docs/reference/performance.md.
+"""Measures the Python results in benches/README.md.
 
     maturin develop --release && cargo build --release -p peer
     maturin develop --release -m tests/bridged/Cargo.toml

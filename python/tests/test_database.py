@@ -20,8 +20,8 @@ class Sum:
     value: int = 0
 
 
-def shop(url: str | None, store: str | None = None) -> tellwire.Node:
-    node = tellwire.Node("Shop", database=url)
+def shop(url: str | None, store: str | None = None, env: str | None = None) -> tellwire.Node:
+    node = tellwire.Node("Shop", database=url, env=env)
 
     async def add(state: Sum, amount: Sum) -> int:
         state.value += amount.value
@@ -66,6 +66,38 @@ async def test_store_keeps_a_file_that_is_named_like_a_url(
             assert await add(node, "stored") == runs
     warned = [record.args for record in caplog.records if record.name == "tellwire"]
     assert warned == [("file:shop.db", "shop.db")]
+
+
+@pytest.mark.parametrize("url", [None, "file:shop.db"])
+@pytest.mark.parametrize("variable", ["file:production.db", ' "file:production.db"\r'])
+async def test_variable_overrides_the_database(
+    url: str | None, variable: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("SHOP_DATABASE", variable)
+    for runs, node in enumerate([shop(url, env="SHOP"), shop("file:production.db")], start=1):
+        async with node:
+            assert await add(node, "stored") == runs
+    assert not (tmp_path / "shop.db").exists()
+
+
+@pytest.mark.parametrize("variable", ["", '""'])
+async def test_empty_variable_keeps_the_database(
+    variable: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SHOP_DATABASE", variable)
+    async with shop(f"file:{tmp_path}/shop.db", env="SHOP") as node:
+        assert await add(node, "stored") == 1
+    assert (tmp_path / "shop.db").exists()
+
+
+async def test_variable_that_is_set_after_the_node_is_created_is_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = shop(None, env="SHOP")
+    monkeypatch.setenv("SHOP_DATABASE", f"file:{tmp_path}/shop.db")
+    with pytest.raises(tellwire.StartError, match="set SHOP_DATABASE before"):
+        await node.start()
 
 
 async def test_client_reaches_a_host_with_only_the_url(postgres: Postgres) -> None:

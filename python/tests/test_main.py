@@ -2,6 +2,7 @@
 
 import pickle
 import signal
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -64,6 +65,19 @@ def test_configuration_errors_name_the_remedy(tmp_path: Path) -> None:
         node.start_blocking()
     with tellwire.Node("Search", client=True) as client, pytest.raises(ValueError, match="path"):
         client.resolve("no path")
+
+
+def test_settings_accept_a_timedelta_and_a_bool() -> None:
+    settings = {
+        "association.max_link_age": timedelta(days=1, milliseconds=1500),
+        "downing.stable_after": timedelta(seconds=20),
+        "failover.enabled": False,
+    }
+    with tellwire.Node("Search", settings=settings):
+        pass
+    node = tellwire.Node("Search", settings={"association.max_link_age": timedelta(seconds=-1)})
+    with pytest.raises(tellwire.StartError, match="expected a duration"):
+        node.start_blocking()
 
 
 def test_errors_can_be_pickled() -> None:

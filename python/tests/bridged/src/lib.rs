@@ -8,8 +8,9 @@ use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use pyo3_async_runtimes::{TaskLocals, into_future_with_locals, tokio as bridge};
+use tellwire::bindings::{Received, RegistrationExt, ReplyToExt};
 use tellwire::codec::CodecRegistry;
-use tellwire::node::{Delivery, Received};
+use tellwire::node::Delivery;
 use tokio::sync::mpsc::channel;
 
 const TEXT: &str = "messagepack:embed.v1.Text";
