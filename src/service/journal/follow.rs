@@ -293,7 +293,7 @@ pub(super) fn missing_service_reason(error: &AskError) -> Option<&'static str> {
         AskError::Tell(TellError::UnknownToPeer { .. })
             | AskError::Failed(Reason::UnknownPath | Reason::UnknownManifest)
     );
-    is_unknown.then_some("the peer runs an older version or was built without the `store` feature")
+    is_unknown.then_some("the peer was built without the `store` feature")
 }
 
 /// Returns the size of the next batch, given that a batch of `size` records took `elapsed_ms`

@@ -38,7 +38,6 @@ mod sync;
 mod tail;
 mod transaction;
 mod unguarded;
-mod versions;
 mod worker_group;
 
 use std::any::TypeId;
@@ -68,15 +67,13 @@ pub use self::sync::{SyncBuilder, SyncError, SyncReport};
 pub use self::tail::Tail;
 pub use self::transaction::{Committed, Transaction};
 pub(crate) use self::unguarded::check_stored_format;
-use crate::codec::{CodecEntry, CodecError, CodecFault, DecodeError, Origin, RemoteMessage};
+use crate::codec::{CodecEntry, CodecError, CodecFault, DecodeError, RemoteMessage};
 use crate::format;
 use crate::node::core::Core;
 use crate::node::hooks::ServicePlan;
 use crate::node::{Node, NodeBuilder, Peers, RemoteRef};
 use crate::service::group::Group;
 use crate::service::redelivery::DEFAULT_MAX_ATTEMPTS;
-#[doc(hidden)]
-pub use crate::store::Retention as Keep;
 pub use crate::store::Retention;
 pub use crate::store::transfer::{CopyBuilder, CopyError, CopyPhase, CopyProgress, CopyReport};
 use crate::store::{DELETED_FORMAT, FormatName, OpenJournal, Outcome, WriteOp};
@@ -84,19 +81,6 @@ use crate::store::{DELETED_FORMAT, FormatName, OpenJournal, Outcome, WriteOp};
 pub use crate::store::{Store, StoreError};
 #[cfg(feature = "entities")]
 pub(crate) use crate::store::{Version, slot_of};
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `ParkedRecord`")]
-pub type SetAside<M> = ParkedRecord<M>;
-#[doc(hidden)]
-#[deprecated(note = "renamed to `FollowerBuilder`")]
-pub type Follow = FollowerBuilder;
-#[doc(hidden)]
-#[deprecated(note = "renamed to `SyncBuilder`")]
-pub type Syncing = SyncBuilder;
-#[doc(hidden)]
-#[deprecated(note = "renamed to `SyncReport`")]
-pub type Synced = SyncReport;
 
 /// An append-only log of messages of type `M`, kept in a [`Store`]. Opened by [`Node::journal`].
 ///
@@ -565,7 +549,7 @@ debug_by!(Journal<M>, |journal| journal.name);
 /// restriction on senders.
 pub(super) const SERVICE: ServicePlan = ServicePlan {
     path: Some(follow::SERVICE_PATH),
-    codecs: CODECS,
+    codecs: codecs![Batch, BatchResult],
     allowed_senders: Peers::Any,
     start: receive::start,
 };
@@ -577,12 +561,6 @@ pub(super) const NAMED_SERVICE: ServicePlan = ServicePlan {
     allowed_senders: Peers::Any,
     start: receive::start_named,
 };
-
-static CODECS: &[CodecEntry] = &[
-    CodecEntry::new::<Batch>(Origin::new(file!(), line!(), module_path!())),
-    versions::v1_entry::<Batch>(Origin::new(file!(), line!(), module_path!())),
-    CodecEntry::new::<BatchResult>(Origin::new(file!(), line!(), module_path!())),
-];
 
 /// The maximum length of a journal name in bytes.
 const MAX_NAME_BYTES: usize = 1_024;

@@ -4,9 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::versions::{V1, Versioned, remove_hashes};
 pub(super) use crate::codec::Bytes;
-use crate::codec::{Bincode, CodecFault, Encoding, RemoteMessage};
+use crate::codec::{Bincode, RemoteMessage};
 use crate::event::{OneLine, Reason};
 use crate::store::Record;
 
@@ -31,8 +30,6 @@ pub(super) struct Batch {
     ///   actor's position.
     /// - If the batch is shared, the node must [report](BatchResult::in_term) the actor's position
     ///   in the term `source`.
-    ///
-    /// Older versions reject an empty batch as malformed.
     pub(super) records: Vec<Record>,
     /// The name of the follower, if the batch has arrived as a [`NamedBatch`].
     #[serde(skip)]
@@ -165,19 +162,6 @@ impl fmt::Display for Failure {
 impl RemoteMessage for Batch {
     const MANIFEST: &'static str = "tellwire.v2.Records";
     type Codec = Bincode;
-    const ENCODINGS: &'static [&'static [Encoding<Self>]] = &[
-        &[Encoding::new::<Bincode>(Self::MANIFEST, None)],
-        &[Encoding::new::<V1>(Self::V1, None)],
-    ];
-}
-
-impl Versioned for Batch {
-    const V1: &'static str = "tellwire.v1.Records";
-
-    fn remove_hashes(&mut self) -> Result<(), CodecFault> {
-        remove_hashes(&mut self.formats);
-        Ok(())
-    }
 }
 
 impl RemoteMessage for NamedBatch {

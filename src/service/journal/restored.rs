@@ -107,8 +107,8 @@ impl StoredPositions {
             *report_count = 0;
         }
         let last_in_term = last_in(key);
-        // Never report a record of the batch, because an older journal version would treat that
-        // record as handled.
+        // Never report a record of the batch, because the journal would treat that record as
+        // handled.
         let through =
             if last_in_term > 0 { last_in_term } else { (*number).min(next.saturating_sub(1)) };
         let is_behind = next > through + 1;
@@ -135,8 +135,8 @@ impl StoredPositions {
                 first,
                 last,
                 "actor continues without records that are missing from its store; they were \
-                 parked or deleted, or the journal's node runs an older version; if the journal \
-                 was also restored, its record numbers differ and none may be missing"
+                 parked or deleted; if the journal was also restored, its record numbers differ \
+                 and none may be missing"
             );
         }
         Ok(())
@@ -197,11 +197,8 @@ impl Source {
             let BatchResult { through, failure, .. } = ask(self.position_query(actor, term)).await;
             match failure {
                 Some(failure) if failure.reason == IN_THIS_TERM => {}
-                Some(failure) if failure.reason != Reason::Malformed => {
-                    return Err(failure.to_string());
-                }
-                // The follower's node runs an older version, which does not support the query.
-                _ => break,
+                Some(failure) => return Err(failure.to_string()),
+                None => break,
             }
             if through > 0 {
                 return Ok(through.min(end));
@@ -300,7 +297,6 @@ const IN_THIS_TERM: Reason = Reason::NotAccepted;
 /// a node with a sink has no actors.
 const IN_ANOTHER_TERM: Reason = Reason::SinkRefused;
 /// The reason code meaning that the follower's store has no position for the journal in any term.
-/// Older versions treat this code like `IN_THIS_TERM`.
 const IN_NO_TERM: Reason = Reason::MailboxGone;
 /// How often missing records are reported to the journal. The report is repeated because an answer
 /// can be lost.

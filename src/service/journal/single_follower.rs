@@ -20,10 +20,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::follow::{
-    BATCH_TIMEOUT, LINK_LOST, STALL_THRESHOLD, batch_result, missing_service_reason,
-    next_batch_size,
-};
+use super::follow::{BATCH_TIMEOUT, LINK_LOST, STALL_THRESHOLD, batch_result, next_batch_size};
 use super::link::{is_up, unreached_error, wait_for_link};
 use super::pdu::{Batch, BatchResult, Failure, NamedBatch};
 use super::retry::{Crashes, Verdict};
@@ -176,15 +173,10 @@ impl SingleFollower {
     }
 
     async fn send(&self, batch: &Batch) -> Result<BatchResult, AskError> {
-        if let Some(name) = self.name.clone() {
-            match self.service.ask(&NamedBatch { name, batch: batch.clone() }, BATCH_TIMEOUT).await
-            {
-                // A node of an earlier release keeps the position under its address.
-                Err(error) if missing_service_reason(&error).is_some() => {}
-                answer => return answer,
-            }
-        }
-        self.service.ask(batch, BATCH_TIMEOUT).await
+        let Some(name) = self.name.clone() else {
+            return self.service.ask(batch, BATCH_TIMEOUT).await;
+        };
+        self.service.ask(&NamedBatch { name, batch: batch.clone() }, BATCH_TIMEOUT).await
     }
 
     /// Resets the actor's position on its node if the actor is new to the journal. Returns `false`
@@ -198,7 +190,7 @@ impl SingleFollower {
                 Ok(empty_batch) => batch_result(self.ask(source, &empty_batch).await),
                 Err(error) => Failure::undelivered(error.to_string()).into(),
             };
-            // Any other failure means that the node has no such actor or runs an older version.
+            // Any other failure means that the node has no such actor or no journal service.
             let reason =
                 match answer.failure.filter(|failure| failure.is_busy() || failure.is_unanswered())
                 {

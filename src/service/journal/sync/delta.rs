@@ -10,7 +10,6 @@ use crate::deterministic::HashMap;
 use crate::format;
 use crate::service::journal::pdu::Bytes;
 use crate::service::journal::records::Formats;
-use crate::service::journal::versions::remove_hashes;
 use crate::store::{PartDelta, Store, StoreError, fork_start};
 
 /// Records from one or more parts, and the names of their formats. Each record refers to its format
@@ -174,15 +173,6 @@ pub(super) fn is_foreign_format(
 }
 
 impl EncodedDelta {
-    /// Reduces the formats to their wire names, for a peer that knows no schema hashes.
-    pub(super) fn remove_hashes(&mut self) -> Result<(), CodecFault> {
-        let mut delta = self.decode()?;
-        if remove_hashes(&mut delta.formats) {
-            *self = delta.encode(self.size > 0);
-        }
-        Ok(())
-    }
-
     /// Decompresses, decodes and validates the delta.
     ///
     /// # Errors
@@ -247,7 +237,7 @@ fn decompress(bytes: &[u8], size: u64) -> Result<Vec<u8>, CodecFault> {
 fn decompress(_: &[u8], _: u64) -> Result<Vec<u8>, CodecFault> {
     Err(CodecFault::decode(format!(
         "the records {}, but this node was built without the `lz4` feature",
-        crate::compat::phrase::RECORDS_ARE_COMPRESSED
+        crate::phrase::RECORDS_ARE_COMPRESSED
     )))
 }
 
@@ -266,27 +256,6 @@ pub(super) const MAX_DELTA_BYTES: usize = 4 << 20;
 mod tests {
     use super::*;
     use crate::store::fork_part_id;
-
-    #[test]
-    fn peer_without_version_2_gets_wire_names_only() {
-        use super::super::pdu::{Request, SyncAnswer, SyncPdu};
-        use crate::service::journal::versions::sent_as_v1;
-        for use_compression in [false, true] {
-            let delta = |format: &str| {
-                Delta { formats: vec![format.to_owned(); 9], passed: Vec::new() }
-                    .encode(use_compression)
-            };
-            let hashed = || delta("bincode:bank.v1.Account 0000000000001111");
-            let plain = || delta("bincode:bank.v1.Account");
-            let answer = |encoded| SyncAnswer::Exchanged { encoded, next: 0, differs: false };
-            assert_eq!(sent_as_v1(&answer(hashed()), "tellwire.v1.Synced"), answer(plain()));
-            let request = |encoded| SyncPdu {
-                journal: String::new(),
-                request: Request::Exchange { encoded, lacks: Vec::new(), room: 0, unpacks: true },
-            };
-            assert_eq!(sent_as_v1(&request(hashed()), "tellwire.v1.Sync"), request(plain()));
-        }
-    }
 
     #[test]
     fn split_part_has_no_missing_records_before_its_first() {

@@ -32,9 +32,8 @@ use self::pdu::{SyncAnswer, SyncPdu};
 use self::server::SyncServer;
 use self::session::Session;
 use super::Journal;
-use super::versions::v1_entry;
 use crate::address::Address;
-use crate::codec::{CodecEntry, Origin, RemoteMessage};
+use crate::codec::{CodecEntry, RemoteMessage};
 use crate::event::OneLine;
 use crate::node::Peers;
 use crate::node::hooks::ServicePlan;
@@ -181,12 +180,9 @@ debug_by!(SyncBuilder, |syncing| with: syncing.session.peer);
 
 /// The service definition. Any peer may send requests, because each journal checks to which peers
 /// it is [open](Journal::open_to).
-pub(crate) const SERVICE: ServicePlan =
-    ServicePlan { path: None, codecs: CODECS, allowed_senders: Peers::Any, start: server::start };
-
-static CODECS: &[CodecEntry] = &[
-    CodecEntry::new::<SyncPdu>(Origin::new(file!(), line!(), module_path!())),
-    CodecEntry::new::<SyncAnswer>(Origin::new(file!(), line!(), module_path!())),
-    v1_entry::<SyncPdu>(Origin::new(file!(), line!(), module_path!())),
-    v1_entry::<SyncAnswer>(Origin::new(file!(), line!(), module_path!())),
-];
+pub(crate) const SERVICE: ServicePlan = ServicePlan {
+    path: None,
+    codecs: codecs![SyncPdu, SyncAnswer],
+    allowed_senders: Peers::Any,
+    start: server::start,
+};

@@ -2,9 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{Bincode, CodecFault, Encoding, RemoteMessage};
+use crate::codec::{Bincode, RemoteMessage};
 use crate::service::journal::pdu::Bytes;
-use crate::service::journal::versions::{V1, Versioned};
 use crate::store::VersionEntry;
 
 /// A request from the caller to the serving node.
@@ -102,41 +101,11 @@ impl EncodedDelta {
 impl RemoteMessage for SyncPdu {
     const MANIFEST: &'static str = "tellwire.v2.Sync";
     type Codec = Bincode;
-    const ENCODINGS: &'static [&'static [Encoding<Self>]] = &[
-        &[Encoding::new::<Bincode>(Self::MANIFEST, None)],
-        &[Encoding::new::<V1>(Self::V1, None)],
-    ];
-}
-
-impl Versioned for SyncPdu {
-    const V1: &'static str = "tellwire.v1.Sync";
-
-    fn remove_hashes(&mut self) -> Result<(), CodecFault> {
-        match &mut self.request {
-            Request::Exchange { encoded, .. } => encoded.remove_hashes(),
-            _ => Ok(()),
-        }
-    }
 }
 
 impl RemoteMessage for SyncAnswer {
     const MANIFEST: &'static str = "tellwire.v2.Synced";
     type Codec = Bincode;
-    const ENCODINGS: &'static [&'static [Encoding<Self>]] = &[
-        &[Encoding::new::<Bincode>(Self::MANIFEST, None)],
-        &[Encoding::new::<V1>(Self::V1, None)],
-    ];
-}
-
-impl Versioned for SyncAnswer {
-    const V1: &'static str = "tellwire.v1.Synced";
-
-    fn remove_hashes(&mut self) -> Result<(), CodecFault> {
-        match self {
-            Self::Exchanged { encoded, .. } => encoded.remove_hashes(),
-            _ => Ok(()),
-        }
-    }
 }
 
 /// The approximate memory overhead of a waiting request in bytes.

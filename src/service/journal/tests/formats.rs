@@ -1,5 +1,5 @@
-//! Tests of the storage format of schema hashes: golden files, and compatibility with released
-//! versions that share a store.
+//! Tests of the storage format of schema hashes: golden files, and stores with values that were
+//! written without hashes.
 //!
 //! If `WRITE_GOLDEN` is set, each golden test regenerates its file first.
 
@@ -10,7 +10,6 @@ use super::schemas::{
     RIGHT, TIMEOUT, WRONG, append_from_each_build, assert_each_build_reads_own_records, start,
     total,
 };
-use crate::codec::format::without_layouts;
 use crate::format;
 use crate::service::journal::Store;
 use crate::store::{FormatName, Version, WriteOp};
@@ -40,7 +39,7 @@ async fn check(store: &Store) {
     node.shutdown(TIMEOUT).await;
 }
 
-/// Checks a store in which a released node has overwritten the state and the snapshot with 7.
+/// Checks a store in which the state and the snapshot were overwritten with 7, without hashes.
 async fn check_overwritten(store: &Store) {
     assert_eq!(total::<RIGHT>(store).await, Ok(7));
     assert_eq!(deposit(&host::<RIGHT>(store).await, "ada", 1).await, Ok(8));
@@ -86,9 +85,8 @@ async fn compaction_preserves_schema_hashes() {
 }
 
 #[tokio::test]
-async fn released_node_reads_and_overwrites_a_file_without_causing_a_mismatch() {
+async fn file_overwritten_without_hashes_causes_no_mismatch() {
     use redb::{Database, ReadableTable, TableDefinition};
-    const ABOUT: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("about");
     const FORMATS: TableDefinition<'_, u16, &str> = TableDefinition::new("formats");
     const SNAPSHOTS: TableDefinition<'_, (u32, &str), (u64, &[u8])> =
         TableDefinition::new("snapshots");
@@ -102,8 +100,6 @@ async fn released_node_reads_and_overwrites_a_file_without_causing_a_mismatch() 
     let database = Database::open(&path).unwrap();
     let write = database.begin_write().unwrap();
     {
-        let about = write.open_table(ABOUT).unwrap();
-        assert_eq!(about.get("version").unwrap().unwrap().value(), 2_u32.to_le_bytes());
         for format in write.open_table(FORMATS).unwrap().iter().unwrap() {
             assert!(crate::codec::is_wire_name(format.unwrap().1.value()));
         }
@@ -117,15 +113,6 @@ async fn released_node_reads_and_overwrites_a_file_without_causing_a_mismatch() 
     write.commit().unwrap();
     drop(database);
     check_overwritten(&Store::open(&path).unwrap()).await;
-}
-
-#[tokio::test]
-async fn lowest_format_number_of_a_wire_name_has_no_hash() {
-    let store = Store::in_memory();
-    super::schemas::open::<WRONG>(&store).await.append(&super::schemas::Account(1)).await.unwrap();
-    // A released node appends with the lowest format number for the wire name.
-    assert_eq!(&*store.backend().format(0).unwrap(), format::wire_name(STATE_FORMAT));
-    assert_eq!(without_layouts(&store.backend().format(1).unwrap()), STATE_FORMAT);
 }
 
 #[cfg(all(feature = "postgres", feature = "testkit", unix))]
@@ -165,7 +152,7 @@ mod postgres {
     }
 
     #[tokio::test]
-    async fn released_node_shares_a_migrated_database_without_causing_a_mismatch() {
+    async fn database_overwritten_without_hashes_causes_no_mismatch() {
         let Some(server) = server() else { return };
         let url = server.database().unwrap();
         let run = |sql: &str| server.run(&url, sql).unwrap();
@@ -176,14 +163,13 @@ mod postgres {
         run("DELETE FROM tellwire.about WHERE name = 'schema_hashes'");
         let store = Store::connect(&url).await.unwrap();
 
-        // Check the data that a released node reads.
+        // The hashes are stored apart from the wire names.
         assert_eq!(run("SELECT value FROM tellwire.about WHERE name = 'version'"), "2");
         let names = "SELECT name FROM tellwire.formats UNION SELECT format FROM tellwire.journals \
             UNION SELECT format FROM tellwire.entities ORDER BY 1";
         assert_eq!(run(names), "bincode:bank.v1.Account\nbincode:tellwire.v1.u64");
 
-        // Write as a released node does: a record in each of two formats, the state, and the
-        // snapshot.
+        // Write without hashes: a record in each of two formats, the state, and the snapshot.
         let name = format::wire_name(STATE_FORMAT);
         let slot = slot_of("ada");
         run(&format!("SELECT tellwire.name_2('{{}}', '{{}}', '{{{name}}}')"));

@@ -234,25 +234,6 @@ async fn named_fold_does_not_decode_the_snapshot_of_another_type() {
     assert_eq!(count.named("summary").state().await.unwrap().0, 1);
 }
 
-#[test]
-fn peer_without_version_2_gets_wire_names_only() {
-    use crate::service::journal::pdu::Batch;
-    use crate::service::journal::versions::sent_as_v1;
-    let batch = |format: &str| Batch {
-        name: None,
-        source: 1,
-        journal: "accounts".to_owned(),
-        follower: "/user/audit".to_owned(),
-        is_shared: false,
-        formats: vec![format.to_owned()],
-        records: Vec::new(),
-    };
-    assert_eq!(
-        sent_as_v1(&batch("bincode:bank.v1.Account 0000000000001111"), "tellwire.v1.Records"),
-        batch("bincode:bank.v1.Account")
-    );
-}
-
 #[cfg(feature = "entities")]
 pub(super) mod entities {
     use super::*;
