@@ -12,12 +12,11 @@ use super::pdu::{CatalogPdu, CatalogReply, Cursor, Page};
 use super::replica::{Replica, Tables};
 use crate::address::Address;
 use crate::backoff::Backoff;
-use crate::event::Reason;
 use crate::logging::print_without_subscriber;
 use crate::node::clock::now;
 use crate::node::cluster::client_seeds::ClientSeeds;
 use crate::node::core::Core;
-use crate::node::{AskError, RemoteRef, TellError};
+use crate::node::{AskError, RemoteRef};
 use crate::service::first_contact::FirstContact;
 
 /// The connection to one member's catalog.
@@ -34,8 +33,6 @@ struct Session<'a> {
 enum FollowError {
     #[error("this node cannot connect to the address")]
     Address,
-    #[error("the node runs an earlier release, which does not list groups for clients")]
-    Unsupported,
     #[error("the node is not a cluster member at present")]
     Unavailable,
     #[error("the node lists more than `state.max_bytes` allows")]
@@ -243,10 +240,6 @@ impl<'a> Session<'a> {
                 Ok(CatalogReply::Page(page)) => return Ok(page),
                 Ok(CatalogReply::Starting) => sleep(MIN_RETRY_DELAY).await,
                 Ok(CatalogReply::Unavailable) => break,
-                Err(
-                    AskError::Tell(TellError::UnknownToPeer { .. })
-                    | AskError::Failed(Reason::UnknownManifest | Reason::UnknownPath),
-                ) => return Err(FollowError::Unsupported),
                 Err(error) => return Err(error.into()),
             }
         }

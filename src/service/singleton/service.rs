@@ -30,7 +30,7 @@ use crate::node::cluster::Cluster;
 use crate::node::core::Core;
 use crate::node::hooks;
 use crate::node::mailbox::route::Acceptor;
-use crate::node::{AskError, LocalActor, Peers, RemoteRef, ReplyTo, TellError, WeakNode};
+use crate::node::{LocalActor, Peers, RemoteRef, ReplyTo, WeakNode};
 use crate::path::ActorPath;
 use crate::service::group::service::{Groups, INTERNAL_SINGLETON_PREFIX};
 use crate::service::group::topic::Selector;
@@ -453,21 +453,8 @@ impl Task {
             let claim = Claim { name: self.config.name.clone(), number, age: age.clone() };
             let service = RemoteRef::to_service(&self.core, SERVICE_PATH, member.address());
             let ask = async move {
-                let answer = match service {
-                    Some(service) => service.ask::<_, Answer>(&claim, CLAIM_TIMEOUT).await,
-                    None => return (member, round, None),
-                };
-                let answer = match answer {
-                    Ok(answer) => Some(answer),
-                    // A node of the first release has no singleton service, and therefore runs no
-                    // singletons.
-                    Err(
-                        AskError::Tell(TellError::UnknownToPeer { .. })
-                        | AskError::Failed(Reason::UnknownManifest | Reason::UnknownPath),
-                    ) => Some(Answer::Free { number: 0 }),
-                    Err(_) => None,
-                };
-                (member, round, answer)
+                let Some(service) = service else { return (member, round, None) };
+                (member, round, service.ask::<_, Answer>(&claim, CLAIM_TIMEOUT).await.ok())
             };
             self.core.tasks.spawn_in(&mut self.answers, ask);
         }

@@ -363,7 +363,6 @@ mod tests {
             .write(now, "s", "k", crate::service::state::pdu::Content::TOMBSTONE, None)
             .unwrap();
         let member = "mem://Test@a:1".parse().unwrap();
-        // A member that runs an early release sends such a value if its clock is ahead.
         let checksum =
             StatePdu::Checksum { checksum: replicator.table().checksum(), forgotten: u64::MAX };
         replicator.handle(now, &member, checksum, usize::MAX, &mut steps);

@@ -1,13 +1,13 @@
 //! Version 2 of the replication messages, in which a value travels with its writer's
 //! [format](crate::format).
 //!
-//! The format is no part of an entry's hash or ordering, so all releases agree on the table. A
-//! value that passes through a member of an earlier release loses its format.
+//! The format is no part of an entry's hash or ordering, so members agree on the table whether or
+//! not they know the format of a value.
 
 use std::sync::Arc;
 
 use super::pdu::{Content, SharedEntry, StatePdu};
-use crate::codec::{Bincode, Codec, CodecEntry, CodecFault, Encoding, Origin, RemoteMessage};
+use crate::codec::{Bincode, Codec, CodecEntry, CodecFault, Origin, RemoteMessage};
 use crate::format::{self, Interned, Supplier};
 
 /// A message with at least one entry that has a format.
@@ -17,7 +17,6 @@ pub(super) struct DescribedPdu(pub(super) StatePdu);
 type Wire = (Vec<String>, Vec<Option<u32>>, StatePdu);
 
 pub(super) struct V2;
-struct V1;
 
 pub(super) const ENTRY: CodecEntry = CodecEntry::reading::<DescribedPdu, V2, (StatePdu, ())>(
     DescribedPdu::MANIFEST,
@@ -27,10 +26,6 @@ pub(super) const ENTRY: CodecEntry = CodecEntry::reading::<DescribedPdu, V2, (St
 impl RemoteMessage for DescribedPdu {
     const MANIFEST: &'static str = "tellwire.v2.State";
     type Codec = V2;
-    const ENCODINGS: &'static [&'static [Encoding<Self>]] = &[
-        &[Encoding::new::<V2>(Self::MANIFEST, None)],
-        &[Encoding::new::<V1>(StatePdu::MANIFEST, None)],
-    ];
 }
 
 impl From<DescribedPdu> for StatePdu {
@@ -87,17 +82,5 @@ impl Codec<DescribedPdu> for V2 {
             entry.format = format.filter(|format| format::wire_name(format) == wire_name);
         }
         Ok(DescribedPdu(pdu))
-    }
-}
-
-impl Codec<DescribedPdu> for V1 {
-    const NAME: &'static str = V2::NAME;
-
-    fn encode(message: &DescribedPdu, out: &mut Vec<u8>) -> Result<(), CodecFault> {
-        Bincode::encode(&message.0, out)
-    }
-
-    fn decode(bytes: &[u8]) -> Result<DescribedPdu, CodecFault> {
-        Bincode::decode(bytes).map(DescribedPdu)
     }
 }

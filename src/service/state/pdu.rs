@@ -39,8 +39,7 @@ pub(crate) enum Content {
     /// An encoded message, with its wire name (`codec:manifest`). A node stores and
     /// replicates values even if the node cannot decode them.
     Value { wire_name: String, bytes: Vec<u8> },
-    /// A tombstone. `at` is the time of the removal in seconds since the Unix epoch, which members
-    /// running early releases use to expire the tombstone.
+    /// A tombstone. `at` is the time of the removal in seconds since the Unix epoch.
     ///
     /// An `at` of 0 means that the tombstone with this version has expired and can be dropped.
     Removed { at: u64 },
@@ -92,9 +91,7 @@ pub(super) enum StatePdu {
     /// The checksum of the sender's table, which starts a comparison. If sent as an ask, the reply
     /// is [`SyncStatus`].
     ///
-    /// Early releases set `forgotten` to the Unix time, in seconds, up to which they have expired
-    /// tombstones, and expire their own tombstones up to any time that they receive. Current
-    /// releases therefore send 0 and ignore the field.
+    /// `forgotten` is sent as 0 and ignored, so that no member can force tombstones to expire.
     Checksum { checksum: u64, forgotten: u64 },
     /// The checksum of each bucket, sent in response to a `Checksum` that differs.
     BucketChecksums(Vec<u64>),

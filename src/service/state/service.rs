@@ -24,7 +24,6 @@ use crate::node::core::Core;
 use crate::node::hooks;
 use crate::node::mailbox::route::Acceptor;
 use crate::node::observers::Publisher;
-use crate::node::peer::Peer;
 use crate::node::{Peers, RemoteRef, ReplyTo};
 use crate::service::first_contact::FirstContact;
 use crate::service::oversized;
@@ -279,16 +278,13 @@ impl StateService {
         let state = self.cluster.state();
         let mut members = self.other_members(&[]);
         members.retain(|node| {
-            let lists_state = |peer: &Peer| peer.negotiation.lists::<StatePdu>() == Some(true);
             state.member(node).is_some_and(is_leaving)
                 && core.live_incarnation(node.address()).as_ref() == Some(node)
-                && core.peers.view(node.address(), lists_state) == Some(true)
         });
         members
     }
 
-    /// Chooses random targets among the other members that are reachable, are not leaving, and
-    /// support shared state.
+    /// Chooses random targets among the other members that are reachable and are not leaving.
     fn choose_targets(&self, core: &Core, push_to: PushTo) -> Vec<UniqueAddress> {
         self.choose_targets_where(core, push_to, |_| true)
     }
@@ -303,11 +299,7 @@ impl StateService {
         let mut members = self.other_members(&state.unreachable().iter().collect::<Vec<_>>());
         members.retain(is_wanted);
         members.retain(|node| {
-            let supports_state =
-                core.peers.view(node.address(), |peer| peer.negotiation.lists::<StatePdu>());
-            !state.member(node).is_some_and(is_leaving)
-                && supports_state.flatten() != Some(false)
-                && !core.is_excluded(node.address())
+            !state.member(node).is_some_and(is_leaving) && !core.is_excluded(node.address())
         });
         sample(&mut members, push_to, &mut fastrand::Rng::with_seed(core.entropy.next_u64()));
         members

@@ -1,8 +1,7 @@
 //! Sends replication messages within a member's `inbound.max_message`.
 //!
-//! A message that is too large is halved until its parts fit. The parts are ordinary messages, so
-//! members of all releases understand them. An entry that does not fit alone is reported and
-//! skipped.
+//! A message that is too large is halved until its parts fit. The parts are ordinary messages. An
+//! entry that does not fit alone is reported and skipped.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -76,8 +76,7 @@ pub enum Cause {
     Unreachable,
     /// The actor does not exist.
     Unknown,
-    /// The actor's node runs the first release, which does not support death watch, or has reached
-    /// its limit of watches. The actor may still be alive.
+    /// The actor's node has reached its limit of watches. The actor may still be alive.
     Unwatchable,
     /// The actor panicked. Some actor frameworks report a panic as a normal [stop](Self::Stopped).
     Panicked,
@@ -87,12 +86,8 @@ pub enum Cause {
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WatchError {
-    /// The actor's node runs the first release, which does not support death watch, or has reached
-    /// its limit of watches.
-    #[error(
-        "cannot watch actors on {node}: the node does not support death watch or has reached its \
-         watch limit"
-    )]
+    /// The actor's node has reached its limit of watches.
+    #[error("cannot watch actors on {node}: the node has reached its watch limit")]
     Unwatchable {
         /// The address of the actor's node.
         node: Address,
@@ -222,7 +217,7 @@ impl Context {
     ///
     /// # Errors
     /// Returns [`WatchError`] if the watch cannot be started, in which case no notification
-    /// follows. If the other node is only later found not to support the watch, a notification with
+    /// follows. If the other node has reached its limit of watches, a notification with
     /// [`Cause::Unwatchable`] is sent instead.
     pub fn watch(&self, actor: impl Into<Watch>) -> Result<(), WatchError> {
         let watch = actor.into();
@@ -263,9 +258,7 @@ impl fmt::Display for Cause {
             Self::NodeRestarted => "the actor's node restarted",
             Self::Unreachable => "the actor's node was unreachable for too long",
             Self::Unknown => "the actor does not exist",
-            Self::Unwatchable => {
-                "the actor's node does not support death watch or has reached its watch limit"
-            }
+            Self::Unwatchable => "the actor's node has reached its watch limit",
             Self::Panicked => "the actor panicked",
         })
     }

@@ -64,8 +64,6 @@ pub(super) struct PeerView {
     /// The last known incarnation of the node. `None` for the local node, which never appears to
     /// itself as restarted.
     pub(super) node: Option<Uid>,
-    /// Whether the node supports death watch, once known.
-    pub(super) supports_watch: Option<bool>,
     pub(super) is_quarantined: bool,
     /// Whether the node is a member of this node's cluster, in which case downing replaces the
     /// timeout.
@@ -264,11 +262,7 @@ impl OutgoingWatch {
             return Action::End(cause_for(watched_uid).unwrap_or(Cause::NodeRestarted));
         }
         if peer.link.is_some() {
-            return match peer.supports_watch {
-                Some(false) => Action::End(Cause::Unwatchable),
-                Some(true) if self.sent_on != peer.link => Action::Send,
-                Some(true) | None => Action::Nothing,
-            };
+            return if self.sent_on == peer.link { Action::Nothing } else { Action::Send };
         }
         if let Some(cause) = self.node.and_then(cause_for) {
             return Action::End(cause);
@@ -293,10 +287,7 @@ impl OutgoingWatch {
 impl PeerView {
     /// Returns the view of a node that has no link and no known state.
     pub(super) fn disconnected(address: Address) -> Self {
-        let link = None;
-        let node = None;
-        let supports_watch = None;
-        Self { address, link, node, supports_watch, is_quarantined: false, is_member: false }
+        Self { address, link: None, node: None, is_quarantined: false, is_member: false }
     }
 }
 
@@ -354,7 +345,6 @@ mod tests {
 
         fn link_up(&mut self, link: u64, uid: u64) -> Vec<String> {
             (self.peer.link, self.peer.node) = (Some(link), Some(Uid::new(uid)));
-            self.peer.supports_watch = Some(true);
             self.advance(0)
         }
 
@@ -450,14 +440,10 @@ mod tests {
     }
 
     #[test]
-    fn restart_quarantine_or_missing_support_ends_watch() {
+    fn restart_or_quarantine_ends_watch() {
         let mut fixture = Fixture::new();
         fixture.link_up(1, 7);
         assert_eq!(fixture.link_up(2, 8), ["NodeRestarted"]);
-
-        let mut fixture = Fixture::new();
-        (fixture.peer.link, fixture.peer.supports_watch) = (Some(1), Some(false));
-        assert_eq!(fixture.advance(0), ["Unwatchable"]);
 
         let mut fixture = Fixture::new();
         fixture.peer.is_quarantined = true;

@@ -117,13 +117,8 @@ impl WatchService {
         actor: &RemoteRef,
         timeout: Option<Duration>,
     ) -> Result<(), WatchError> {
-        let core = watcher.core();
         let path = watcher.path();
         let registration = watcher.registration();
-        let node = actor.path().address().unwrap_or(core.address());
-        if self.peer_view(core, node).supports_watch == Some(false) {
-            return Err(WatchError::Unwatchable { node: node.clone() });
-        }
         if self.tables.lock().outgoing.find(registration, actor.path()).is_none() {
             let path = path.local().to_owned();
             self.open(actor, Watcher::Actor { path, registration }, timeout)?;
@@ -405,7 +400,7 @@ impl WatchService {
     fn peer_view(&self, core: &Core, node: &Address) -> PeerView {
         let mut peer = PeerView::disconnected(node.clone());
         if node == core.address() {
-            (peer.link, peer.supports_watch) = (Some(0), Some(true));
+            peer.link = Some(0);
             return peer;
         }
         core.peers.view(node, |known| {
@@ -413,7 +408,6 @@ impl WatchService {
             peer.link = view.link.up_since.map(|_| view.link.activations);
             peer.node = view.peer.as_ref().map(|node| node.uid());
             peer.is_quarantined = view.state == AssociationState::Quarantined;
-            peer.supports_watch = known.negotiation.lists::<WatchPdu>();
         });
         // Membership matters only for nodes without a link, so skip the lookup for other nodes.
         let has_address = |member: &Member| member.node().address() == node;
