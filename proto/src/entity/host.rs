@@ -12,9 +12,9 @@
 //!     └────────────── the new owner has accepted, or any host has a higher epoch ───────────┘
 //! ```
 //!
-//! A host that [pauses first](Host::pausing_first) has an additional phase between `open` and
-//! `holding`, in which the host waits until no entity of the shard is handling a message. Senders
-//! do not notice this phase, so a slow handler does not block the other entities of its shard.
+//! Between `open` and `holding`, the shard is `pausing`: the host waits until no entity of the
+//! shard is handling a message. Senders do not notice this phase, so a slow handler does not block
+//! the other entities of its shard.
 
 mod handoff;
 mod uncoordinated;
@@ -35,7 +35,6 @@ pub struct Host {
     view: View,
     offer: Option<Offer>,
     is_leaving: bool,
-    pauses_first: bool,
     /// The highest fencing token of any coordinator whose command was accepted.
     coordinator_token: u64,
     /// The epoch floor: this member accepts shards only with a higher epoch.
@@ -100,7 +99,6 @@ impl Host {
             view: View::default(),
             offer: None,
             is_leaving: false,
-            pauses_first: false,
             coordinator_token: 0,
             epoch_floor: 0,
             highest_epochs: BTreeMap::new(),
@@ -110,14 +108,6 @@ impl Host {
             foreign_epochs: BTreeMap::new(),
             uncoordinated: UncoordinatedHandoff::default(),
         }
-    }
-
-    /// Makes every handoff begin with a pause. The caller then collects the shards to pause with
-    /// [`take_pause_requests`](Self::take_pause_requests) after each input, and reports them with
-    /// [`paused`](Self::paused).
-    #[must_use]
-    pub fn pausing_first(self) -> Self {
-        Self { pauses_first: true, ..self }
     }
 
     /// Makes this member a host with the given offer, and cancels an earlier call of `leave`.

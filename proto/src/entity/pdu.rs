@@ -118,8 +118,7 @@ pub struct Holdings {
 }
 
 impl Holdings {
-    /// The marker in [`active`](Self::active) for a shard to rebalance last. Older coordinators do
-    /// not know the marker, and only compare the count with zero.
+    /// The marker in [`active`](Self::active) for a shard to rebalance last.
     pub const BUSY: u32 = u32::MAX;
 }
 

@@ -6,7 +6,7 @@ use crate::codec::DecodeError;
 use crate::diagnostic::{Code, Diagnostic, Subject};
 use crate::event::{OneLine, Reason};
 use crate::node::core::Core;
-use crate::node::{AskError, RegisterError, TellError};
+use crate::node::{AskError, RegisterError};
 use crate::path::PathError;
 use crate::service::routing::RouteAskError;
 
@@ -102,9 +102,6 @@ pub enum ReadError {
     /// The host has started the kind without `readable`.
     #[error("the states of this kind are private; call `persist_in` and `readable` on its hosts")]
     NotReadable,
-    /// The host, or the gateway of a client, runs an earlier release.
-    #[error("this read requires hosts whose release supports it")]
-    Unsupported,
     /// No host has declared an index with this name.
     #[error("the kind has no index `{}`; declare it with `index` on the hosts", OneLine(.0))]
     UnknownIndex(String),
@@ -141,17 +138,6 @@ pub enum ReadError {
 }
 
 debug_in_words!(EntitiesError, ReadError);
-
-/// Returns whether an ask has failed because the host does not know its manifest.
-pub(crate) fn is_unsupported(error: &RouteAskError) -> bool {
-    matches!(
-        error,
-        RouteAskError::Ask(
-            AskError::Tell(TellError::UnknownToPeer { .. })
-                | AskError::Failed(Reason::UnknownManifest)
-        )
-    )
-}
 
 /// Returns whether a failed ask may have reached its entity.
 pub(crate) fn may_have_run(error: &RouteAskError) -> bool {

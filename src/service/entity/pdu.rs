@@ -1,7 +1,4 @@
 //! The messages that a kind accepts besides those of its application.
-//!
-//! The ID of an idempotent ask is not a frame extension, because a host of an earlier release would
-//! skip the extension and apply a repeated message twice. Such a host does not list the manifest.
 
 mod oversized;
 pub(crate) mod query;
@@ -31,8 +28,7 @@ pub(crate) struct AskOnce {
     pub(crate) forms: Vec<Payload>,
 }
 
-/// An [`AskOnce`] with a fingerprint. It has its own manifest, so that an earlier release refuses
-/// the ask instead of skipping the comparison.
+/// An [`AskOnce`] with a fingerprint.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct FingerprintedAsk {
     pub(crate) fingerprint: Fingerprint,

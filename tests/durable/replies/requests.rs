@@ -49,7 +49,7 @@ async fn discarding_a_parked_request_posts_gave_up(site: Site) {
     let bank =
         Bank::single(site, Options { retry_delay: 3_600 * SECOND, ..Options::default() }).await;
     bank.run("ada", &[Request("bob".into(), vec![Fail], vec![])]).await;
-    // Only a host of an earlier release parks a request.
+    // No host parks a request, but a store may hold a parked one.
     bank.site.sql(&format!("UPDATE tellwire.pending SET due = {}", i64::MAX));
     let parked = bank.kinds[0].parked().await.unwrap().remove(0);
     assert_eq!(parked.origin, MessageOrigin::Request);

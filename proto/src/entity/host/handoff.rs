@@ -89,13 +89,9 @@ impl Host {
         steps: &mut Vec<HostStep>,
     ) {
         let to = to.clone();
-        let handoff = if self.pauses_first {
-            let phase = Phase::Pausing { is_requested: false };
-            Handoff { to, shards, phase, resend_at: now, deadline: now + PHASE_TIMEOUT }
-        } else {
-            self.holding_handoff(now, shards, to)
-        };
-        self.handoffs.push(handoff);
+        let phase = Phase::Pausing { is_requested: false };
+        let deadline = now + PHASE_TIMEOUT;
+        self.handoffs.push(Handoff { to, shards, phase, resend_at: now, deadline });
         self.advance_handoffs(now, steps);
     }
 
@@ -112,8 +108,8 @@ impl Host {
         Handoff { to, shards, phase, resend_at: now, deadline: now + timeout }
     }
 
-    /// Returns the shards whose handoff has begun since the last call, if this host
-    /// [pauses first](Self::pausing_first).
+    /// Returns the shards whose handoff has begun since the last call. The caller collects them
+    /// after each input, pauses them, and then calls [`paused`](Self::paused).
     pub fn take_pause_requests(&mut self) -> Vec<u16> {
         let mut shards = Vec::new();
         for handoff in &mut self.handoffs {
@@ -282,17 +278,16 @@ impl Host {
     /// transfer shortly. Only the answer shows whether the queued messages in the state transfer
     /// were accepted.
     pub(super) fn awaits_confirmation(&self, now: Instant, shard: u16) -> bool {
-        self.pauses_first
-            && self.handoffs.iter().any(|handoff| {
-                matches!(handoff.phase, Phase::Carrying)
-                    && handoff.shards.contains_key(&shard)
-                    && now < handoff.deadline
-                    && self
-                        .view
-                        .members
-                        .get(&handoff.to)
-                        .is_some_and(|new_owner| new_owner.is_reachable)
-            })
+        self.handoffs.iter().any(|handoff| {
+            matches!(handoff.phase, Phase::Carrying)
+                && handoff.shards.contains_key(&shard)
+                && now < handoff.deadline
+                && self
+                    .view
+                    .members
+                    .get(&handoff.to)
+                    .is_some_and(|new_owner| new_owner.is_reachable)
+        })
     }
 
     /// Returns whether members have been told to buffer their messages for a shard.

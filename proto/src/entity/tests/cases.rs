@@ -115,6 +115,10 @@ impl Cluster {
         let mut steps = Vec::new();
         let host = self.hosts.get_mut(name).filter(|_| !self.unresponsive.contains(name))?;
         let result = act(host, now, &mut steps);
+        let pausing = host.take_pause_requests();
+        if !pausing.is_empty() {
+            host.paused(now, &pausing, &mut steps);
+        }
         for step in steps {
             self.perform(name, step);
         }
@@ -263,6 +267,7 @@ fn aborted_handoff_reopens_and_pins_shard() {
     host.ordered(now, (&name(1), 1), &Order::Report { number: 6 }, &mut steps);
     let give = Order::Give { shards: vec![(1, 7), (2, 7)], to: name(1) };
     assert_eq!(host.ordered(now, (&name(1), 1), &give, &mut steps), None);
+    host.paused(now, &[1, 2], &mut steps);
     host.cannot_go(now, &[1], &mut steps);
     assert_eq!(steps.last(), Some(&HostStep::Open(vec![(1, 7)])));
     assert_eq!(host.open_shards().collect::<Vec<_>>(), [(1, 7)]);
@@ -400,10 +405,9 @@ fn host() -> (Host, Instant) {
     (host, now)
 }
 
-/// Returns a host that pauses first, and has been ordered to hand off shard 1 to member 1.
+/// Returns a host that has been ordered to hand off shard 1 to member 1.
 fn pausing_host() -> (Host, Instant) {
-    let (host, now) = host();
-    let mut host = host.pausing_first();
+    let (mut host, now) = host();
     let steps = &mut Vec::new();
     host.receive(Some(&name(1)), &[(1, 5)], steps);
     host.ordered(now, (&name(1), 1), &Order::Give { shards: vec![(1, 7)], to: name(1) }, steps);

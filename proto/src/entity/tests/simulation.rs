@@ -107,10 +107,8 @@ impl Simulation {
     pub(super) fn join(&mut self) {
         let index = self.members.len();
         self.log.push(Event::Joined(index));
-        // Some hosts simulate an older release, which does not pause first.
-        let host = Host::new(name(index));
         self.members.push(Member {
-            host: if index % 3 == 2 { host } else { host.pausing_first() },
+            host: Host::new(name(index)),
             coordinator: None,
             open: BTreeMap::new(),
             finishing: BTreeSet::new(),

@@ -237,7 +237,7 @@ async fn ask_member(
     let pdu = EntityPdu { kind, body: Body::Order { run, order } };
     match service.ask(&pdu, COMMAND_TIMEOUT).await {
         Ok(answer) => Some(answer),
-        // A node of an earlier release does not support entities, and therefore has no shards.
+        // A member that was built without the `entities` feature has no shards.
         Err(
             AskError::Tell(TellError::UnknownToPeer { .. })
             | AskError::Failed(Reason::UnknownManifest | Reason::UnknownPath),

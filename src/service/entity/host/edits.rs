@@ -11,7 +11,7 @@ use crate::node::cluster::Cluster;
 use crate::node::core::Core;
 use crate::node::mailbox::route::Acceptor;
 use crate::node::{AskError, RemoteRef, ReplyTo, hooks};
-use crate::service::entity::error::{is_unsupported, may_have_run};
+use crate::service::entity::error::may_have_run;
 use crate::service::entity::ids::check_key;
 use crate::service::entity::pdu::states::{Action, Edit, EditAnswer, EditRequest, Erase};
 use crate::service::entity::routing::reference::EntityRef;
@@ -36,9 +36,6 @@ pub enum EditError {
     /// The stored state cannot be decoded.
     #[error("failed to decode the stored state: {0}")]
     Decode(#[from] DecodeError),
-    /// The owner of the entity runs an earlier release.
-    #[error("editing a state requires an owner whose release supports it")]
-    Unsupported,
     /// The new state is invalid, the entity has stayed in a turn until the timeout, or the store
     /// has failed. The message names the cause.
     #[error("{}", OneLine(.0))]
@@ -128,7 +125,6 @@ fn result_of(answer: Result<EditAnswer, RouteAskError>, is_hold: bool) -> Result
         Ok(EditAnswer::Failed(error)) => EditError::Failed(error),
         Ok(EditAnswer::InDoubt(error)) => EditError::Unknown(error),
         Ok(EditAnswer::NotEditable) => EditError::NotEditable,
-        Err(error) if is_unsupported(&error) => EditError::Unsupported,
         Err(error) if may_have_run(&error) && !is_hold => EditError::Unknown(error.to_string()),
         Err(error) => EditError::Route(error),
     })

@@ -158,7 +158,7 @@ impl Kind {
             parts
                 .try_for_each(|part| self.tell(core, SERVICE_PATH, member, Body::Hold(part.into())))
         };
-        // A member whose release does not support entities cannot have sent messages to
+        // A member that was built without the `entities` feature cannot have sent messages to
         // these shards.
         let lacks_entities =
             |member: &UniqueAddress| matches!(tell(member), Err(TellError::UnknownToPeer { .. }));

@@ -11,12 +11,10 @@ use crate::address::Address;
 use crate::codec::{Bincode, RemoteMessage};
 use crate::node::cluster::Cluster;
 use crate::node::core::Core;
-use crate::node::hooks;
 use crate::node::mailbox::route::Acceptor;
-use crate::node::peer::Peer;
-use crate::service::entity::storage::limit::Quota;
+use crate::node::{RemoteRef, hooks};
 
-/// Announces stored messages. Sent only to peers that list this manifest.
+/// Announces stored messages.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Due {
     kind: String,
@@ -29,8 +27,7 @@ impl RemoteMessage for Due {
     type Codec = Bincode;
 }
 
-/// Asks a client's gateway to pass a hint on to the owner. Sent only to peers that list this
-/// manifest.
+/// Asks a client's gateway to pass a hint on to the owner.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RelayedDue {
     kind: String,
@@ -43,7 +40,7 @@ impl RemoteMessage for RelayedDue {
     type Codec = Bincode;
 }
 
-/// Announces the cancellation of a task. Sent only to peers that list this manifest.
+/// Announces the cancellation of a task.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct TaskCancelled {
     kind: String,
@@ -121,32 +118,14 @@ pub(crate) fn notify_cancelled(core: &Arc<Core>, kind: &str, key: &str) {
     }
 }
 
-/// Returns a host of a kind that runs a release without limits. While this node knows no hosts, any
-/// such member counts.
-pub(crate) fn host_without_limits(core: &Arc<Core>, kind: &str) -> Option<Address> {
-    let kind = core.slots.get::<KindRegistry>()?.kind(core, kind)?;
-    let lacks_limits = |peer: &Peer| peer.negotiation.lists::<Quota>() == Some(false);
-    let routes = kind.router.routes.read();
-    if routes.has_hosts() {
-        let host = routes.hosts().find(|host| lacks_limits(host.remote.peer()));
-        return host.map(|host| host.node.address().clone());
-    }
-    drop(routes);
-    let mut peers = core.peers.linked().into_iter();
-    let member = peers.find(|peer| lacks_limits(peer) && core.gossip.has_member_at(&peer.address));
-    member.map(|peer| peer.address.clone())
-}
-
 fn remote_owner(core: &Core, kind: &super::kind::Kind, key: &str) -> Option<Address> {
     let owner = kind.router.routes.read().owner(key).map(|owner| owner.node.address().clone());
     owner.filter(|owner| owner != core.address())
 }
 
 fn send<M: RemoteMessage>(core: &Arc<Core>, path: &str, to: &Address, hint: &M) {
-    let is_listed = core.peers.view(to, |peer| peer.negotiation.lists::<M>());
-    // Anything else would turn the hint into a dead letter.
-    let service = crate::node::RemoteRef::to_service(core, path, to)
-        .filter(|service| is_listed == Some(Some(true)) && !service.is_unreachable());
+    // A hint for an unreachable node would become a dead letter.
+    let service = RemoteRef::to_service(core, path, to).filter(|service| !service.is_unreachable());
     if let Some(service) = service {
         drop(service.tell(hint));
     }

@@ -111,7 +111,7 @@ pub(crate) async fn audit(states: &States, collections: &[DeclaredCollection], c
 }
 
 /// Returns the collections that have rows of another type. Any entity may have such rows, because
-/// an earlier release may have run since the last scan.
+/// a host with the other type may have run since the last scan.
 async fn find_mixed<'a>(
     states: &States,
     collections: &'a [DeclaredCollection],

@@ -3,15 +3,11 @@
 
 use super::inbox::{Destination, InboxTarget, refuse};
 use crate::event::Reason;
-use crate::node::{AskError, Delivery, Mailbox, Refused, RemoteRef, ReplyTo, TellError};
+use crate::node::{Delivery, Mailbox, Refused};
 use crate::service::entity::pdu::{Answer, IdempotentAsk, MAX_FORMS};
-use crate::service::routing::message::{BufferedTell, Message};
 
 /// The mailbox of a kind for each [`IdempotentAsk`].
 pub(crate) struct IdempotentInbox(pub(crate) InboxTarget);
-
-/// An ask on its way to an owner, which may run an earlier release.
-struct Forwarded<A>(A);
 
 impl<A: IdempotentAsk> Mailbox<A> for IdempotentInbox {
     fn try_deliver(&self, delivery: Delivery<A>) -> Result<(), Refused<A>> {
@@ -30,10 +26,7 @@ impl<A: IdempotentAsk> Mailbox<A> for IdempotentInbox {
                     asker.reply_from_service(&Answer::Unsupported);
                 }
             }
-            Destination::Owner { key } => {
-                let forwarded = self.0.forward(&key, Forwarded(ask), envelope);
-                return forwarded.map_err(|refused| refused.map(|Forwarded(ask)| ask));
-            }
+            Destination::Owner { key } => return self.0.forward(&key, ask, envelope),
             Destination::NodeFull => return Err(Refused::Full(Delivery::new(ask, envelope))),
             Destination::QueueFull => return Err(Refused::Overflow(Delivery::new(ask, envelope))),
             Destination::Nowhere => {}
@@ -73,24 +66,5 @@ impl IdempotentInbox {
                 reject(envelope, DeliverError { reason: Reason::Undecodable, detail: Some(error) })
             }
         }
-    }
-}
-
-impl<A: IdempotentAsk> Message for Forwarded<A> {
-    fn tell(&self, to: &RemoteRef, sender: Option<&str>, if_ready: bool) -> Result<(), TellError> {
-        self.0.tell(to, sender, if_ready)
-    }
-
-    fn buffer(&self, sender: Option<&str>) -> Result<BufferedTell, TellError> {
-        self.0.buffer(sender)
-    }
-
-    fn relay(&self, to: &RemoteRef, sender: &str, reply_to: ReplyTo) -> Result<(), AskError> {
-        // A failed relay reports `NoReply`, after which the caller would keep retrying.
-        if to.peer().negotiation.lists::<A>() == Some(false) {
-            reply_to.reply_from_service(&Answer::Unsupported);
-            return Ok(());
-        }
-        self.0.relay(to, sender, reply_to)
     }
 }

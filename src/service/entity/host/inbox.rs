@@ -10,12 +10,12 @@ use tokio::time::sleep;
 
 use super::kind::Kind;
 use super::service::KindRegistry;
-use crate::compat::phrase::NO_ENTITY_KEY;
 use crate::event::Reason;
 use crate::membership::Phase;
 use crate::node::core::Core;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::{Delivery, Envelope, Mailbox, Refused, TellError};
+use crate::phrase::NO_ENTITY_KEY;
 use crate::service::entity::ids::{check_key, shard_of};
 use crate::service::entity::routing::reference::EntityRef;
 use crate::service::entity::runtime::{Admission, EntityRuntime, Slot, Wrap};

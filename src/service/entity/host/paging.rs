@@ -20,7 +20,7 @@ use crate::service::oversized;
 use crate::sharding::pdu::EntityAnswer;
 
 /// Asks a member for the part of its report that starts at `offset`. The reply is a
-/// [`ReportPage`]. Sent only to peers that list this manifest.
+/// [`ReportPage`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ReportQuery {
     kind: String,
@@ -65,8 +65,7 @@ impl LargeReport {
         let mut bytes = Vec::new();
         let is_large =
             encode(answer, &mut bytes).is_ok() && bytes.len() > asker.peer().max_message();
-        // An earlier release learns from the failed reply that the report is too large.
-        if !is_large || asker.peer().negotiation.lists::<ReportQuery>() == Some(false) {
+        if !is_large {
             self.0 = None;
             asker.reply_from_service(answer);
         } else if self.0.as_ref().is_none_or(|(known, _)| *known != query) {
@@ -108,9 +107,6 @@ pub(super) async fn fetch_report(
     query: QueryId,
 ) -> Option<EntityAnswer> {
     let service = RemoteRef::to_service(core, PATH, member)?;
-    if service.peer().negotiation.lists::<ReportQuery>() == Some(false) {
-        return None;
-    }
     let mut report = Vec::new();
     while report.len() < MAX_REPORT_BYTES {
         let request = ReportQuery { kind: kind.to_owned(), query, offset: report.len() };

@@ -12,7 +12,6 @@ use crate::event::Reason;
 use crate::node::clock::deadline_after;
 use crate::node::core::Core;
 use crate::node::{Envelope, ReplyTo};
-use crate::service::entity::error::is_unsupported;
 use crate::service::entity::pdu::rows::{ReadRows, RowSelection};
 use crate::service::entity::pdu::states::{
     LONG_POLL, Read, ReadAnswer, Refusal, Rows, Subject, Versioned,
@@ -113,7 +112,7 @@ impl Call {
         // Until the cluster has chosen its store, the local store may be the wrong one.
         let states =
             kind.router.store_in_use().and_then(|_| States::new(&self.core, kind, runtime));
-        let Some(states) = states else { return self.forward().await };
+        let Some(states) = states else { return Ok(self.forward().await) };
         match &self.read.subject {
             Subject::State => self.state(&states).await.map(ReadAnswer::State),
             Subject::Change { version } => self.change(&states, *version).await,
@@ -152,7 +151,7 @@ impl Call {
     async fn change(&self, states: &States, version: u64) -> Result<ReadAnswer, Refusal> {
         // The subscription precedes the read, so that no commit falls between them.
         let Some(mut watch) = states.runtime.watch_commits(&self.key) else {
-            return self.forward().await;
+            return Ok(self.forward().await);
         };
         let deadline = deadline_after(LONG_POLL);
         // Most polls find the state unchanged, unless a commit has woken them.
@@ -173,9 +172,9 @@ impl Call {
     }
 
     /// Passes a client's read on to the owner. A member finds the owner by itself.
-    async fn forward(&self) -> Result<ReadAnswer, Refusal> {
+    async fn forward(&self) -> ReadAnswer {
         if !self.is_from_client {
-            return Ok(ReadAnswer::Moved);
+            return ReadAnswer::Moved;
         }
         let kind = &self.reader.target.kind;
         let owner =
@@ -187,10 +186,7 @@ impl Call {
         } else {
             owner.ask(&self.read, FORWARD_TIMEOUT).await
         };
-        match answer {
-            Err(error) if is_unsupported(&error) => Err(Refusal::Unsupported),
-            answer => Ok(answer.unwrap_or(ReadAnswer::Moved)),
-        }
+        answer.unwrap_or(ReadAnswer::Moved)
     }
 
     /// Fails if the caller's node has too many unread replies.

@@ -29,7 +29,7 @@ use crate::store::WriteOp;
 use crate::store::pending::{PendingChange, SCHEDULE_NAME};
 use crate::store::pending_listing::Selection;
 
-/// Asks a host for its [`ScheduleList`]. Sent only to peers that list this manifest.
+/// Asks a host for its [`ScheduleList`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ScheduleQuery {
     kind: String,
@@ -59,16 +59,14 @@ impl Schedules {
         let hosts = other_hosts(core, kind);
         self.others.lock().retain(|host, _| hosts.contains(host));
         for host in hosts {
-            let address = host.address();
-            let is_listed =
-                core.peers.view(address, |peer| peer.negotiation.lists::<ScheduleQuery>());
-            if is_listed != Some(Some(true)) || self.others.lock().contains_key(&host) {
+            if self.others.lock().contains_key(&host) {
                 continue;
             }
-            let service = RemoteRef::to_service(core, PATH, address);
-            let Some(service) = service.filter(|service| !service.is_unreachable()) else {
-                continue;
-            };
+            let service = RemoteRef::to_service(core, PATH, host.address());
+            // The comparison is not urgent enough to dial every host.
+            let is_up =
+                |service: &RemoteRef| service.peer().is_linked() && !service.is_unreachable();
+            let Some(service) = service.filter(is_up) else { continue };
             let query = ScheduleQuery { kind: kind.name.to_string() };
             if let Ok(list) = service.ask(&query, QUERY_TIMEOUT).await {
                 self.others.lock().insert(host, list);

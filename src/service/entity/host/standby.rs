@@ -129,7 +129,7 @@ impl Monitor {
     }
 
     /// Takes the kind's lease and, unless `is_owner` is set, the kind's ownership. The lease comes
-    /// first, because a running cluster of an earlier release has recorded no ownership.
+    /// first, because a kind that runs in another cluster must not be claimed.
     async fn take_leases(
         &self,
         holder: &Holder,

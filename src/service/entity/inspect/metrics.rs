@@ -13,7 +13,6 @@ use crate::service::entity::host::service::KindRegistry;
 use crate::service::entity::host::stored::PendingMessages;
 use crate::service::entity::ids::PREFIX;
 pub(crate) use crate::service::entity::ids::check_key;
-use crate::service::entity::pdu::states::Read;
 use crate::service::entity::runtime::dispatch::hot_keys::BusyKey;
 use crate::service::journal::DeliveryRegistry;
 use crate::service::routing::RouteError;
@@ -88,15 +87,11 @@ pub(crate) fn locate(node: &Node, kind: &str, key: &str) -> Result<Option<Addres
     }
 }
 
-/// Returns a reachable host with the store of a kind, unless this node is such a host. Prefers a
-/// host whose release can read states.
+/// Returns a reachable host with the store of a kind, unless this node is such a host.
 pub(crate) fn remote_reader(core: &Arc<Core>, kind: &str) -> Option<Address> {
     let kind = hosted_kind(core, kind)?;
     let routes = kind.router.routes.read();
-    let host = routes.reader("", core.address(), |host| {
-        host.remote.peer().negotiation.lists::<Read>() != Some(false)
-    });
-    let host = host?.node.address();
+    let host = routes.reader("", core.address())?.node.address();
     (host != core.address()).then(|| host.clone())
 }
 

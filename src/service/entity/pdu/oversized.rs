@@ -1,7 +1,7 @@
 //! The stand-in for a state that does not fit into a message.
 //!
-//! The stand-in is a payload with a format of its own instead of a new answer. An earlier release
-//! therefore sees one state of an unknown type, and continues with the next page.
+//! The stand-in is a payload with a format of its own instead of a refusal, so the reader of a
+//! page misses only that state, and can continue with the next page.
 
 use super::Payload;
 use super::states::{ReadAnswer, Row, Versioned};

@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use crate::{hash, hex};
+use crate::hash;
 
 /// Selects a page of stored states for [`Node::find`](crate::Node::find).
 ///
@@ -57,7 +57,7 @@ pub(crate) struct Selection {
 pub struct Cursor {
     pub(crate) value: Vec<u8>,
     pub(crate) key: String,
-    /// `None` in the cursor of an earlier release, which every query accepts.
+    /// `None` if the text form has no fingerprint. Every query accepts such a cursor.
     pub(crate) origin: Option<Fingerprint>,
 }
 
@@ -196,7 +196,7 @@ impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", hex::encode(self.key.as_bytes()), hex::encode(&self.value))?;
         match self.origin {
-            Some(Fingerprint(bytes)) => write!(f, ".{}", hex::encode(&bytes)),
+            Some(Fingerprint(bytes)) => write!(f, ".{}", hex::encode(bytes)),
             None => Ok(()),
         }
     }
@@ -206,7 +206,7 @@ impl FromStr for Cursor {
     type Err = ParseCursorError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let mut parts = text.trim().splitn(3, '.').map(hex::decode);
+        let mut parts = text.trim().splitn(3, '.').map(|part| hex::decode(part).ok());
         let key = parts.next().flatten().and_then(|key| String::from_utf8(key).ok());
         let key = key.filter(|key| !key.is_empty()).ok_or(ParseCursorError)?;
         let value = parts.next().unwrap_or(Some(Vec::new())).ok_or(ParseCursorError)?;

@@ -49,7 +49,7 @@ pub(crate) struct RowRange {
     pub(crate) limit: usize,
 }
 
-/// A read of committed rows. It has its own manifest, which an earlier release does not list.
+/// A read of committed rows.
 ///
 /// The answer is a [`ReadAnswer::Page`](super::states::ReadAnswer::Page), with each ID as the
 /// `value` of its entry.

@@ -29,7 +29,7 @@ pub(crate) enum Subject {
         selection: Selection,
         max_bytes: usize,
     },
-    /// Travels as a [`ReadRows`], because an earlier release could not decode another subject.
+    /// Travels as a [`ReadRows`].
     #[serde(skip)]
     Rows(RowSelection),
 }
@@ -48,7 +48,9 @@ pub(crate) enum ReadAnswer {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Refusal {
     NotReadable,
-    Unsupported,
+    /// A gateway has forwarded the read to a node without entities. This build never sends the
+    /// refusal, but the indices of the variants are part of the wire format.
+    UnknownManifest,
     UnknownIndex(String),
     IndexBuilding(String),
     NeedsIndex,
@@ -98,7 +100,7 @@ pub(crate) enum Action {
     Purge {
         version: Option<u64>,
     },
-    /// Travels as an [`Erase`], because an earlier release could not decode another action.
+    /// Travels as an [`Erase`].
     #[serde(skip)]
     Erase {
         version: Option<u64>,
@@ -149,7 +151,7 @@ impl Action {
 }
 
 impl Rows {
-    /// Returns a page with an ID of no type, which every release reports as `RowIdType`.
+    /// Returns a page with an ID of no type, which the caller reports as `RowIdType`.
     pub(crate) fn of_another_type() -> Self {
         let state = Payload::from((String::new(), Vec::new()));
         Self { rows: vec![Row { value: Vec::new(), key: String::new(), state }], has_more: false }
@@ -163,8 +165,7 @@ impl Rows {
 
     /// Returns an empty last page if `limit` is 0.
     ///
-    /// Such a read still takes place, so that it fails like any other. Callers apply this too,
-    /// because a host of an earlier release answers with one entry.
+    /// Such a read still takes place, so that it fails like any other.
     pub(crate) fn emptied_if_zero(self, limit: usize) -> Self {
         if limit == 0 { Self { rows: Vec::new(), has_more: false } } else { self }
     }

@@ -10,7 +10,7 @@ use crate::codec::RemoteMessage;
 use crate::event::Reason;
 use crate::node::clock::{deadline_after, now};
 use crate::node::{AskError, TellError};
-use crate::service::entity::error::{ReadError, is_unsupported};
+use crate::service::entity::error::ReadError;
 use crate::service::entity::pdu::query::Query;
 use crate::service::entity::pdu::rows::{ReadRows, RowRange, RowSelection};
 use crate::service::entity::pdu::states::{Read, ReadAnswer, Refusal, Rows, Subject, Versioned};
@@ -40,10 +40,9 @@ impl EntityRef {
             return Err(ReadError::Route(AskError::Tell(error).into()));
         }
         let selection = query.into_selection(self.kind()).ok_or(ReadError::CursorMismatch)?;
-        let limit = selection.limit;
         let subject = Subject::Page { selection, max_bytes };
         match self.read_anywhere(&Read { accepted, subject }, wait).await? {
-            ReadAnswer::Page(rows) => Ok(rows.emptied_if_zero(limit)),
+            ReadAnswer::Page(rows) => Ok(rows),
             _ => Err(malformed()),
         }
     }
@@ -56,10 +55,9 @@ impl EntityRef {
         wait: Duration,
     ) -> Result<Rows, ReadError> {
         let max_bytes = self.core().settings.inbound.max_message;
-        let limit = range.limit;
         let selection = RowSelection { collection: collection.to_owned(), range, max_bytes };
         match self.read_anywhere(&ReadRows { accepted, selection }, wait).await? {
-            ReadAnswer::Page(rows) => Ok(rows.emptied_if_zero(limit)),
+            ReadAnswer::Page(rows) => Ok(rows),
             _ => Err(malformed()),
         }
     }
@@ -80,7 +78,6 @@ impl EntityRef {
             let refusal = match host.ask(read, remaining).await {
                 Ok(ReadAnswer::Refused(refusal)) => refusal,
                 Ok(answer) => return Ok(answer),
-                Err(error) if is_unsupported(&error) => Refusal::Unsupported,
                 Err(error) => return Err(last.unwrap_or(error.into())),
             };
             let delay = backoff.next_delay();
@@ -100,7 +97,9 @@ impl From<Refusal> for ReadError {
     fn from(refusal: Refusal) -> Self {
         match refusal {
             Refusal::NotReadable => Self::NotReadable,
-            Refusal::Unsupported => Self::Unsupported,
+            Refusal::UnknownManifest => {
+                Self::Route(AskError::Failed(Reason::UnknownManifest).into())
+            }
             Refusal::UnknownIndex(name) => Self::UnknownIndex(name),
             Refusal::IndexBuilding(name) => Self::IndexBuilding(name),
             Refusal::NeedsIndex => Self::NeedsIndex,

@@ -20,7 +20,6 @@ use crate::node::core::Core;
 use crate::node::{AskError, EntityId, Envelope, RemoteRef, TellError};
 use crate::path::ActorPath;
 use crate::service::entity::ids::{HANDLING, check_key};
-use crate::service::entity::pdu::states::Read;
 use crate::service::first_contact::FirstContact;
 use crate::service::routing::message::{Askable, Message};
 use crate::service::routing::pending::Limits;
@@ -149,12 +148,11 @@ impl EntityRef {
     }
 
     fn host_in<'a>(&self, routes: &'a RoutingTable) -> Option<&'a Arc<HostRoute>> {
-        if !self.is_for_reads {
-            return routes.owner(&self.key);
+        if self.is_for_reads {
+            routes.reader(&self.key, self.core.address())
+        } else {
+            routes.owner(&self.key)
         }
-        let is_capable =
-            |host: &HostRoute| host.remote.peer().negotiation.lists::<Read>() != Some(false);
-        routes.reader(&self.key, self.core.address(), is_capable)
     }
 
     /// Returns a reference that repeats lost asks or not, whatever this reference does.

@@ -108,8 +108,7 @@ pub(crate) struct HostStatus {
     /// The shards that the host has lost to later epochs that no member has announced, with those
     /// epochs.
     ///
-    /// The list is almost always empty and unknown to earlier releases, so the list is encoded
-    /// separately from the other fields.
+    /// The list is almost always empty, and is encoded separately from the other fields.
     #[serde(skip)]
     overtaken: Vec<(u16, u64)>,
 }
@@ -123,21 +122,13 @@ impl RoutingTable {
     }
 
     /// Returns a host that can read the kind's store, which is any owner of a shard. Prefers this
-    /// node, and then a reachable host that `is_capable` accepts, starting with the key's owner.
-    pub(crate) fn reader(
-        &self,
-        key: &str,
-        local: &Address,
-        is_capable: impl Fn(&HostRoute) -> bool,
-    ) -> Option<&Arc<HostRoute>> {
+    /// node, and then a reachable host, starting with the key's owner.
+    pub(crate) fn reader(&self, key: &str, local: &Address) -> Option<&Arc<HostRoute>> {
         let owners = || self.rows.iter().filter_map(|row| row.owner.as_ref());
         let local =
             self.host(local).filter(|local| owners().any(|owner| Arc::ptr_eq(owner, local)));
-        let mut reachable =
-            self.owner(key).into_iter().chain(owners()).filter(|owner| !owner.is_unreachable());
-        local
-            .or_else(|| reachable.clone().find(|owner| is_capable(owner)))
-            .or_else(|| reachable.next())
+        let mut candidates = self.owner(key).into_iter().chain(owners());
+        local.or_else(|| candidates.find(|owner| !owner.is_unreachable()))
     }
 
     /// Returns the host at an address.
@@ -174,10 +165,6 @@ impl RoutingTable {
         });
         self.rows = vec![Row { epoch: 0, owner: route }];
         has_changed || has_lost_host
-    }
-
-    pub(crate) fn hosts(&self) -> impl Iterator<Item = &Arc<HostRoute>> {
-        self.hosts.values().map(|host| &host.route)
     }
 
     /// Returns whether any host can own shards, now or soon.

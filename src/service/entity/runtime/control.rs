@@ -73,7 +73,7 @@ impl EntityRuntime {
     /// Returns how to handle the queues of a shard that moves to `next_owner`.
     pub(crate) fn queues_for(&self, next_owner: &Address) -> Queues {
         let core = self.core.upgrade();
-        let can_move = core.is_some_and(|core| self.exchanges_queues_with(&core, next_owner));
+        let can_move = core.is_some_and(|core| self.admits(&core, next_owner));
         if can_move { Queues::Move } else { Queues::Drain }
     }
 

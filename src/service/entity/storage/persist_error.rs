@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::compat::phrase;
+use crate::phrase;
 use crate::store::StoreError;
 
 /// The reason why a state could not be read or written.

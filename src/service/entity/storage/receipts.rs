@@ -3,7 +3,7 @@
 //! Expiry [ignores a forward step](crate::store::clock_steps) of the store's clock. Any host
 //! deletes the receipts of all kinds, so a host that notices a step records it in the store, for
 //! the hosts that start later and for the kinds with a shorter retention. The record is itself a
-//! receipt, which earlier releases keep and expire like any other.
+//! receipt, which expires like any other.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -45,8 +45,7 @@ pub struct GaveUp {
 pub(crate) struct Request {
     pub(crate) requester: Requester,
     pub(crate) message: Payload,
-    /// The numbers of a task's limit. They follow the accepted wire names, where earlier releases
-    /// ignore them.
+    /// The numbers of a task's limit. They are stored after the accepted wire names.
     #[serde(skip)]
     pub(crate) quota: Option<Quota>,
 }
@@ -246,7 +245,7 @@ pub(crate) const OUTCOME: &str = "bincode:tellwire.v1.Outcome";
 pub(crate) const CANCEL: &str = "bincode:tellwire.v1.CancelTask";
 /// The format of a row that cancels one of the tasks with a shared key.
 pub(crate) const CANCEL_ONE: &str = "bincode:tellwire.v1.CancelLimitedTask";
-/// The kind of an erased sender. An earlier release posts the outcome to this kind.
+/// The kind of an erased sender.
 const ERASED: &str = "tellwire.erased";
 /// Bounds the allocations for a damaged row. An outcome holds at most two messages of 1 MiB.
 const MAX_ROW_BYTES: usize = 8 << 20;

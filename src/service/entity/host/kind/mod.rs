@@ -121,7 +121,7 @@ impl Kind {
     pub(crate) fn new(core: &Core, name: &str, states: Arc<StateService>) -> Self {
         let local = core.local();
         let hosting = Hosting {
-            machine: Host::new(local.clone()).pausing_first(),
+            machine: Host::new(local.clone()),
             local,
             hosted: None,
             commands: Vec::new(),
@@ -311,7 +311,7 @@ impl Hosting {
     /// Ends all shards, and replaces the state machine.
     fn reset(&mut self, local: UniqueAddress) {
         self.end(self.machine.stays().keys().copied());
-        self.machine = Host::new(local).pausing_first();
+        self.machine = Host::new(local);
         self.large_report = LargeReport::default();
         self.is_closed = false;
         self.has_published_shards = false;

@@ -29,7 +29,7 @@ use crate::service::entity::ids::shard_of;
 use crate::service::entity::runtime::actor::AnyActor;
 use crate::service::entity::runtime::dispatch::message::{AnySlot, BoxedMessage, reject};
 use crate::service::entity::runtime::dispatch::shard::{Shard, Transfer};
-use crate::service::entity::runtime::timers::{MovedTimers, ShardTimers, TIMERS};
+use crate::service::entity::runtime::timers::TIMERS;
 use crate::service::entity::runtime::watch_list::Targets;
 use crate::service::entity::runtime::{EntityRuntime, watch_list};
 
@@ -70,12 +70,6 @@ const QUEUED_TELL: &str = "bincode:tellwire.v1.QueuedTell";
 const LAST_ATTEMPT: &str = "bincode:tellwire.v1.LastAttempt";
 
 impl EntityRuntime {
-    /// Returns whether queues can be transferred between this node and `node`.
-    pub(crate) fn exchanges_queues_with(&self, core: &Core, node: &Address) -> bool {
-        let lists = core.peers.view(node, |peer| peer.negotiation.lists::<QueuedTell>());
-        lists == Some(Some(true)) && self.admits(core, node)
-    }
-
     /// Encodes a closed shard for its next owner.
     pub(crate) fn pack_shard(
         &self,
@@ -86,7 +80,7 @@ impl EntityRuntime {
     ) -> Result<Vec<(String, Encoded)>, TellError> {
         let mut entries = self.pack_states(local, to)?;
         entries.extend(self.pack_shard_timers(local, to)?);
-        let accepts_queues = self.exchanges_queues_with(to.core(), &to.peer().address);
+        let accepts_queues = self.admits(to.core(), &to.peer().address);
         let is_urgent = self.is_urgent.load(Ordering::Relaxed);
         if is_urgent && !entries.is_empty() {
             let marker = Encoded { wire_name: LAST_ATTEMPT.to_owned(), payload: Vec::new() };
@@ -134,28 +128,19 @@ impl EntityRuntime {
         watches.chain(states).collect()
     }
 
-    /// Encodes the timers of entities whose state moves. If the next owner is too old to run
-    /// timers, they become dead letters.
+    /// Encodes the timers of entities whose state moves.
     fn pack_shard_timers(
         &self,
-        local: &mut Shard,
+        local: &Shard,
         to: &RemoteRef,
     ) -> Result<Vec<(String, Encoded)>, TellError> {
-        if self.factory.codec.is_none() || local.timers.is_empty() {
+        if self.factory.codec.is_none() {
             return Ok(Vec::new());
         }
-        if to.peer().negotiation.lists::<MovedTimers>() == Some(true) {
-            let pack = |(key, timers): (&Arc<str>, _)| {
-                Ok((key.to_string(), to.encode_value(&self.pack_timers(timers))?))
-            };
-            return local.timers.iter().map(pack).collect();
-        }
-        let lost = std::mem::take::<ShardTimers>(&mut local.timers);
-        for key in lost.iter().flat_map(|(key, timers)| timers.iter().map(move |_| key)) {
-            let detail = "the entity has moved to a node whose release has no timers";
-            self.report_lost_timer(to.core(), key, Reason::UnknownManifest, detail);
-        }
-        Ok(Vec::new())
+        let pack = |(key, timers): (&Arc<str>, _)| {
+            Ok((key.to_string(), to.encode_value(&self.pack_timers(timers))?))
+        };
+        local.timers.iter().map(pack).collect()
     }
 
     /// Decodes the entries of a shard transfer.
@@ -263,7 +248,7 @@ impl EntityRuntime {
     }
 
     /// Returns whether `only_from` lets a node send to these entities.
-    fn admits(&self, core: &Core, node: &Address) -> bool {
+    pub(crate) fn admits(&self, core: &Core, node: &Address) -> bool {
         let peers = self.registered.get().and_then(|registered| registered.allowed_peers());
         peers.is_none_or(|peers| core.is_among(peers, node))
     }

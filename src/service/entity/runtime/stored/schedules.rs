@@ -15,7 +15,7 @@ use crate::service::entity::storage::declared::Declared;
 pub(crate) struct Schedules {
     /// The declarations of this host, by key.
     pub(crate) local: HashMap<Arc<str>, Declared>,
-    /// The answers of the other hosts. Hosts of earlier releases never answer.
+    /// The answers of the other hosts.
     pub(crate) others: Mutex<HashMap<UniqueAddress, ScheduleList>>,
 }
 

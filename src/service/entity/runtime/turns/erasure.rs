@@ -85,7 +85,7 @@ impl Access {
     }
 
     fn replacement_of(&self, kind: &str, row: &ListedRow, request: Request) -> PendingRow {
-        // An earlier release may have stored a limited task as a request.
+        // A store may hold a limited task in the format of a request.
         if row.format == TASK || request.quota.is_some() {
             let clock = self.runtime.dispatcher.as_ref().map(|dispatcher| &dispatcher.clock);
             let scheduled = clock.map_or(0, |clock| clock.now());

@@ -57,7 +57,7 @@ impl DeclaredCollection {
 
 /// Deletes the rows of the forgotten entities of all kinds in a store. Never returns.
 ///
-/// A kind without collections also sweeps, rarely, because an earlier build may have had some.
+/// A kind without collections also sweeps, rarely, because the application may have had some.
 pub(crate) async fn sweep(
     core: &Core,
     store: &Store,

@@ -11,8 +11,8 @@
 //! turns of one key cannot conflict. Only the key's entity starts attempts and ends cancelled
 //! tasks, so neither can overtake the other.
 //!
-//! Every request under a shared key is a task. Earlier releases read these tasks as requests, and
-//! may have stored them as such.
+//! Every request under a shared key is a task. A store may also hold such a task in the format of a
+//! request.
 
 mod attempt;
 mod cancellations;
