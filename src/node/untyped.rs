@@ -104,15 +104,13 @@ impl RemoteRef {
     }
 
     /// Like [`tell_encoded`](Self::tell_encoded), for a recorded message with its writer's format.
-    #[doc(hidden)]
-    pub fn tell_in_format(&self, format: &str, payload: &[u8]) -> Result<(), TellError> {
+    pub(crate) fn tell_in_format(&self, format: &str, payload: &[u8]) -> Result<(), TellError> {
         let name = resolve_format(self.peer(), format)?;
         Ok(self.offer_untyped(self.sender(), name, payload, None, false)?)
     }
 
     /// Like [`ask_encoded`](Self::ask_encoded), for a recorded message with its writer's format.
-    #[doc(hidden)]
-    pub async fn ask_in_format(
+    pub(crate) async fn ask_in_format(
         &self,
         format: &str,
         payload: &[u8],

@@ -319,7 +319,7 @@ impl ReplyTo {
 
     /// Returns whether the caller accepts a reply with `wire_name`.
     ///
-    /// Use this method to choose a format before calling `reply_encoded`.
+    /// Use this method to choose a format for an already encoded reply.
     #[must_use]
     pub fn accepts(&self, wire_name: &str) -> bool {
         #[cfg(feature = "entities")]
@@ -338,7 +338,11 @@ impl ReplyTo {
     /// # Errors
     ///
     /// Returns [`TellError`] in the same cases as a tell, and reports the reason to the caller.
-    pub fn reply_encoded(mut self, wire_name: &str, payload: &[u8]) -> Result<(), TellError> {
+    pub(crate) fn reply_encoded(
+        mut self,
+        wire_name: &str,
+        payload: &[u8],
+    ) -> Result<(), TellError> {
         #[cfg(feature = "entities")]
         if self.0.turn.is_some() {
             return self.stage_encoded(wire_name, payload);

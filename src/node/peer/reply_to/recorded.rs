@@ -142,7 +142,7 @@ impl Recorder {
 impl ReplyTo {
     /// Like [`fail_with`](Self::fail_with), for a handler that has succeeded with a result that
     /// cannot be encoded. A task then gives up, instead of repeating its work.
-    pub fn fail_to_encode(self, error: impl Display) {
+    pub(crate) fn fail_to_encode(self, error: impl Display) {
         if let Some(recorder) = &self.0.recorder {
             recorder.refuse(error.to_string());
         }
