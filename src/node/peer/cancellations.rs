@@ -138,7 +138,6 @@ fn is_after(correlation: u64, other: u64) -> bool {
     other.wrapping_sub(correlation) > u64::MAX / 2
 }
 
-pub(crate) const CANCEL_MARKER: &str = "tellwire.v1.Stream";
 /// The number of records beyond the peer's unanswered asks, for asks that have not arrived yet.
 const SPARE_RECORDS: usize = 4_096;
 
