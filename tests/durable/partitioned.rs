@@ -20,11 +20,11 @@ const ROWS: &str = "
             format, message)
         SELECT kind, 'k', 5, 1, 0, 0, 'r', 5, 'every 1', 'f', '' FROM unnest('{a,b}'::text[]) kind";
 
-/// Returns a call of `write_6`, whose other parts are empty.
+/// Returns a call of `write_7`, whose other parts are empty.
 fn write(entities: &str, messages: &str, steps: &str) -> String {
     format!(
-        "tellwire.write_6('test', 1, 1, '1s', {entities}, {messages}, NULL, NULL, {steps}, NULL, \
-         NULL)"
+        "tellwire.write_7('test', 1, 1, '1s', {entities}, {messages}, NULL, NULL, {steps}, NULL, \
+         NULL, NULL)"
     )
 }
 
@@ -53,7 +53,7 @@ fn calls() -> Vec<(&'static str, String)> {
         ("entities", write_entity("update")),
         ("entities", write_entity("delete")),
         ("receipts", write("NULL", "NULL", purge)),
-        ("receipts", "tellwire.expire_receipts_5(2, 9)".to_owned()),
+        ("receipts", "tellwire.expire_receipts_7(0, 2, 9)".to_owned()),
         (
             "index_entries",
             "tellwire.replace_entries_6('a', '{tag}', '{0}', '{k}', '{tag=79}')".into(),
@@ -107,8 +107,10 @@ async fn statements_change_only_their_own_partition() {
 async fn upgrade_replaces_installed_functions_that_use_row_locations() {
     let Some(backend) = Backend::database() else { return };
     let Backend::Database { server, .. } = &backend else { unreachable!() };
+    // Old databases also have `expire_receipts_5`, which no node calls.
     let functions = "SELECT oid::regprocedure::text, prosrc FROM pg_proc \
-        WHERE pronamespace = 'tellwire'::regnamespace AND prosrc ~ 'ctid' ORDER BY 1";
+        WHERE pronamespace = 'tellwire'::regnamespace AND prosrc ~ 'ctid' \
+        AND proname <> 'expire_receipts_5' ORDER BY 1";
     backend.open().await;
     let current = backend.sql(functions).unwrap();
     for golden in ["composites", "receipts", "indexes"] {

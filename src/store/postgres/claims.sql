@@ -30,8 +30,8 @@ BEGIN
     END IF;
     FOR step IN 1..cardinality(names) LOOP
         EXIT WHEN holders[step] IS NULL;
-        -- An earlier release relies on the 15 s of its own renewal. A later end can only stem from
-        -- a clock that has stepped back since.
+        -- A holder that has renewed with `take_7` relies on the 15 s of that renewal. A later end
+        -- can only stem from a clock that has stepped back since.
         UPDATE tellwire.leases it SET holder = holders[step],
             number = CASE WHEN it.holder = holders[step] THEN it.number
                 ELSE greatest(it.number + 1, first_number) END,

@@ -87,22 +87,3 @@ BEGIN
         WHERE coalesce(entry.bytes_before, 0) < most_bytes
         GROUP BY entry.request ORDER BY entry.request;
 END $$;
-
--- Deletes up to `most` receipts that have expired by both the caller's and the server's clock, and
--- returns their count. A failover may undo the deletion, so the call waits for no standby.
-CREATE OR REPLACE FUNCTION tellwire.expire_receipts_5(present bigint, most bigint)
-RETURNS bigint LANGUAGE plpgsql AS $$
-DECLARE
-    cutoff CONSTANT bigint := least(present, tellwire.now_2() / 1000);
-    count bigint;
-BEGIN
-    PERFORM tellwire.careful_2('2s');
-    PERFORM set_config('synchronous_commit', 'local', true);
-    WITH chosen AS MATERIALIZED (SELECT expired.tableoid, expired.ctid
-            FROM tellwire.receipts expired WHERE expired.expires <= cutoff
-            ORDER BY expired.expires LIMIT most FOR UPDATE SKIP LOCKED)
-        DELETE FROM tellwire.receipts it USING chosen
-            WHERE it.ctid = chosen.ctid AND it.tableoid = chosen.tableoid;
-    GET DIAGNOSTICS count = ROW_COUNT;
-    RETURN count;
-END $$;

@@ -7,7 +7,7 @@
 CREATE OR REPLACE FUNCTION tellwire.define_triggers_8() RETURNS void LANGUAGE plpgsql
 SET search_path = pg_catalog, pg_temp AS $define$ BEGIN
 
--- Covers the writers other than `write_7`: older releases, and SQL statements of operators.
+-- Covers the writers other than `write_7`, such as the SQL statements of operators.
 CREATE OR REPLACE FUNCTION tellwire.unindex_6() RETURNS trigger LANGUAGE plpgsql
 SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 BEGIN
@@ -26,7 +26,7 @@ BEGIN
     RETURN NULL;
 END $$;
 
--- Covers every writer, including older releases and the SQL statements of operators.
+-- Covers every writer, including the SQL statements of operators.
 CREATE OR REPLACE FUNCTION tellwire.drop_rows_7() RETURNS trigger LANGUAGE plpgsql
 SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 BEGIN
@@ -48,9 +48,10 @@ END $define$;
 
 PERFORM tellwire.define_triggers_8();
 
--- An older release that repeats `indexes` or `collections` replaces a function with a version that
--- lacks the check. It then writes the migration's marker, as the owner and in the same transaction,
--- so this trigger restores the check before another session can call that version.
+-- The first revisions of `indexes` and `collections` define these functions without the check, and
+-- nothing keeps an outdated program from repeating them. Such a program then writes the migration's
+-- marker, as the owner and in the same transaction, so this trigger restores the check before
+-- another session can call an unchecked function. Nodes migrate again if the trigger is missing.
 CREATE OR REPLACE FUNCTION tellwire.guard_triggers_8() RETURNS trigger LANGUAGE plpgsql
 SET search_path = pg_catalog, pg_temp AS $$
 BEGIN

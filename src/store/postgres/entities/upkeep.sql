@@ -19,8 +19,10 @@ BEGIN
         FROM (SELECT * FROM firsts LIMIT most) entry;
 END $$;
 
--- Like `expire_receipts_5`, but skips the index entries before the time `start`, which are those of
--- deleted rows. Also returns the time at which the next call can start.
+-- Deletes up to `most` receipts that have expired by both the caller's and the server's clock, and
+-- returns their count and the time at which the next call can start. Skips the index entries before
+-- the time `start`, which are those of deleted rows. A failover may undo the deletion, so the call
+-- waits for no standby.
 CREATE OR REPLACE FUNCTION tellwire.expire_receipts_7(
     start bigint, present bigint, most bigint, OUT deleted bigint, OUT reached bigint
 ) LANGUAGE plpgsql AS $$

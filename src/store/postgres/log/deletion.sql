@@ -1,5 +1,5 @@
 -- The migration `deletion`: journal deletion. The row of a deleted journal stays, with the format
--- `tellwire:deleted`, which released nodes take for an unknown message type.
+-- `tellwire:deleted`.
 
 -- Marks a journal as deleted, and removes a bounded number of its rows. Returns their count, or
 -- NULL if the journal never had a record. The name of such a journal stays free.

@@ -1,8 +1,8 @@
 //! Schema migrations: additive changes to version 2 of the tables.
 //!
-//! Older releases refuse a database whose `version` in `tellwire.about` is higher than 2, and their
-//! nodes must be able to restart during a rolling upgrade. Therefore `version` stays at 2, and each
-//! migration records its revision in a separate row.
+//! A node refuses a database whose `version` in `tellwire.about` is higher than its own, and nodes
+//! must be able to restart during a rolling upgrade and after a rollback. Therefore `version` stays
+//! at 2, and each migration records its revision in a separate row.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use crate::store::postgres::OUTAGE_TIMEOUT;
 use crate::store::postgres::connection::link::{Failure, Link};
 use crate::store::postgres::connection::settings::{QUERY_TIMEOUT, Target};
 
-/// A schema change that is compatible with older releases.
+/// A schema change that running nodes tolerate.
 struct Migration {
     /// The name of the row in `tellwire.about` that holds the applied revision.
     marker: &'static str,
@@ -50,7 +50,7 @@ const MIGRATIONS: &[Migration] = &[
         marker: "pending",
         revision: 3,
         tables: &["pending"],
-        sql: concat!(include_str!("../entities/pending.sql"), include_str!("base/pending.sql")),
+        sql: include_str!("../entities/pending.sql"),
         is_present: "to_regclass('tellwire.pending') IS NOT NULL \
             AND to_regproc('tellwire.due_rows_6') IS NOT NULL",
     },
@@ -117,8 +117,7 @@ const MIGRATIONS: &[Migration] = &[
         sql: concat!(
             include_str!("../writer/writes.sql"),
             include_str!("../writer/writes/messages.sql"),
-            include_str!("../writer/writes/shortcuts.sql"),
-            include_str!("base/writes.sql")
+            include_str!("../writer/writes/shortcuts.sql")
         ),
         is_present: "to_regproc('tellwire.write_7') IS NOT NULL",
     },

@@ -1,8 +1,8 @@
 -- The migration `safe_writes`: version checks for entity states, and commits that always wait for
 -- the synchronous standby.
 --
--- A function with the same signature as in `functions.sql` replaces the original for released nodes
--- too, and must therefore keep the original's contract.
+-- A function with the same signature as in `functions.sql` replaces the original for the base
+-- functions that call it too, and must therefore keep the original's contract.
 
 -- Configures the transaction of a call that writes.
 CREATE OR REPLACE FUNCTION tellwire.careful_2(patience text) RETURNS void LANGUAGE plpgsql AS $$

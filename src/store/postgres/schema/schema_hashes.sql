@@ -1,11 +1,11 @@
 -- The migration `schema_hashes`: the schema hashes with which records, snapshots and entity states
 -- were written. `src/format.rs` describes the encoding. NULL disables the comparison.
 --
--- The columns that released nodes read keep their meaning. The functions of later migrations
--- maintain the new columns.
+-- The existing columns keep their meaning. The functions of later migrations maintain the new
+-- columns.
 
 -- A record refers to its format, so a wire name has one row for each set of hashes. Writers look a
--- format up by its label, which for a released node is the wire name alone.
+-- format up by its label, which is the wire name alone if there are no hashes.
 ALTER TABLE tellwire.formats ADD IF NOT EXISTS hashes text;
 ALTER TABLE tellwire.formats
     ADD IF NOT EXISTS label text GENERATED ALWAYS AS (name || coalesce(' ' || hashes, '')) STORED;
@@ -16,9 +16,9 @@ ALTER TABLE tellwire.entities ADD IF NOT EXISTS hashes text;
 -- The wire names and hashes of the state and of the records.
 ALTER TABLE tellwire.snapshots ADD IF NOT EXISTS format text;
 
--- Released nodes write only through the released functions, whose text is fixed. Patch these
--- functions to find formats by label, and to clear the hashes of each overwritten row so that
--- stored hashes are never stale.
+-- Patch the base functions to find formats by label, and to clear the hashes of each overwritten
+-- row so that stored hashes are never stale. Only a database that was created before this migration
+-- has `write_1` or `write_2`.
 DECLARE
     definition text;
 BEGIN
@@ -34,7 +34,7 @@ BEGIN
             'SET format = NULL, number = excluded.number, state');
         EXECUTE definition;
     END LOOP;
-    -- A function whose text differs from the release would leave stale hashes behind.
+    -- A function whose text has been modified would leave stale hashes behind.
     SELECT proname INTO definition FROM pg_proc
         WHERE pronamespace = 'tellwire'::regnamespace
             AND proname IN ('write_1', 'write_2', 'merge_2')

@@ -61,33 +61,7 @@ async fn reader_changes_nothing_through_privileged_functions() {
 }
 
 #[tokio::test]
-async fn reader_changes_nothing_after_an_earlier_release_repeats_a_migration() {
-    let Some(server) = Postgres::start().unwrap() else { return };
-    let url = database_with_reader(&server).await;
-    let run = |sql: &str| server.run(&url, sql).unwrap();
-    let migrations = fs::read_to_string("tests/golden/migrations-e091f3e.sql").unwrap();
-    let triggers = "SELECT count(*) FROM pg_trigger WHERE tgrelid = 'tellwire.entities'::regclass";
-    let complete = run(triggers);
-    // A partitioning of `entities` loses its triggers, and a logical replica may lack a table.
-    for cause in [
-        "DROP TRIGGER unindex ON tellwire.entities; DROP TRIGGER unindex_all ON tellwire.entities",
-        "DROP TRIGGER drop_rows ON tellwire.entities; \
-         DROP TRIGGER drop_all_rows ON tellwire.entities",
-        "DROP TABLE tellwire.index_entries, tellwire.dropped",
-        "DELETE FROM tellwire.about WHERE name IN ('indexes', 'collections')",
-    ] {
-        run(cause);
-        run(&migrations);
-        assert_eq!(run(triggers), complete, "{cause}");
-        run(ADD_ENTRIES);
-        let before = run(CONTENTS);
-        fire_triggers_as_reader(&server);
-        assert_eq!(run(CONTENTS), before, "{cause}");
-    }
-}
-
-#[tokio::test]
-async fn connection_restores_replaced_trigger_functions() {
+async fn connection_and_migration_marker_restore_replaced_trigger_functions() {
     let Some(server) = Postgres::start().unwrap() else { return };
     let url = server.database().unwrap();
     Store::connect(&url).await.unwrap();
@@ -100,6 +74,10 @@ async fn connection_restores_replaced_trigger_functions() {
         );
         server.run(&url, &replace).unwrap();
         Store::connect(&url).await.unwrap();
+        assert_eq!(server.run(&url, &body).unwrap(), guarded);
+
+        let mark = "UPDATE tellwire.about SET value = value WHERE name = 'indexes'";
+        server.run(&url, &format!("{replace}; {mark}")).unwrap();
         assert_eq!(server.run(&url, &body).unwrap(), guarded);
     }
 }

@@ -11,8 +11,8 @@ use crate::lease::Lease;
 use crate::store::{Outcome, Store, StoreError, Version, WriteOp};
 use crate::testkit::Postgres;
 
-/// Restores a database dump written by an older release, as the role `user`.
-fn restore_released(server: &Postgres, user: &str, database: &str) {
+/// Restores the dump of a database without migrations, as the role `user`.
+fn restore_unmigrated(server: &Postgres, user: &str, database: &str) {
     let dump = fs::read_to_string("tests/golden/postgres-2.sql").unwrap();
     server.run(&server.url(user, database), &dump).unwrap();
 }
@@ -27,7 +27,7 @@ async fn follow(store: &Store, journal: &'static str) -> Result<u64, StoreError>
 }
 
 #[tokio::test]
-async fn migration_fails_if_released_function_cannot_be_patched() {
+async fn migration_fails_if_base_function_cannot_be_patched() {
     let Some(server) = Postgres::start().unwrap() else { return };
     let dump = fs::read_to_string("tests/golden/postgres-2.sql").unwrap();
     for patched in ["ON it.name =", "SET format = excluded.format", "SET number = excluded.number"]
@@ -120,7 +120,7 @@ async fn migration_requires_owner_once_and_preserves_grants() {
     run("CREATE ROLE keeper LOGIN; CREATE ROLE app LOGIN; \
          GRANT CREATE ON DATABASE postgres TO keeper; \
          ALTER DEFAULT PRIVILEGES FOR ROLE keeper REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC");
-    restore_released(&server, "keeper", "postgres");
+    restore_unmigrated(&server, "keeper", "postgres");
     run("GRANT USAGE ON SCHEMA tellwire TO app; \
          GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA tellwire TO app; \
          GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA tellwire TO app");
@@ -137,28 +137,62 @@ async fn migration_requires_owner_once_and_preserves_grants() {
     assert_eq!(run(owners), "keeper");
     let store = Store::connect(&app).await.unwrap();
     assert_eq!(store.write(vec![append("new")]).await, Ok(Outcome::Written(1)));
+}
 
-    // A node of an older release claims a shard, through the older overload of the function.
-    let claim = format!(
-        "SELECT tellwire.write_2('released', 1, 1, '{{carts}}', {} '{{1}}', '{{stay}}', '{{1}}', \
-         '{{\"\"}}', '{{5}}', '{{3}}', '{{0}}', '{{0}}', '{{\"\"}}', '{{NULL}}')",
-        "'{}', ".repeat(13)
+/// A node of the released version finds every object that it uses, and has no reason to migrate.
+#[tokio::test]
+async fn new_schema_has_the_objects_of_the_released_version() {
+    let Some(server) = Postgres::start().unwrap() else { return };
+    let [released, new] = [(); 2].map(|()| server.database().unwrap());
+    let dump = fs::read_to_string("tests/golden/postgres-2-tasks.sql").unwrap();
+    server.run(&released, &dump).unwrap();
+    Store::connect(&new).await.unwrap();
+
+    // The released version defines these functions, but never calls them.
+    let unused = r"^(write_[2-6]|write_state_6|due_keys_3|due_rows_[34]|expire_receipts_5)$";
+    let objects = format!(
+        "SELECT oid::regprocedure || ' ' || pg_get_function_result(oid) FROM pg_proc \
+            WHERE pronamespace = 'tellwire'::regnamespace AND proname !~ '{unused}' \
+        UNION ALL SELECT relname::text FROM pg_class WHERE relnamespace = 'tellwire'::regnamespace \
+        UNION ALL SELECT pg_get_triggerdef(oid) FROM pg_trigger WHERE NOT tgisinternal \
+        UNION ALL SELECT name || ' ' || revision FROM tellwire.about, \
+            generate_series(1, CASE WHEN value ~ '^[0-9]{{1,4}}$' THEN value::int END) revision"
     );
-    assert_eq!(server.run(&app, &claim).unwrap(), "{0}");
-    assert_eq!(
-        store.begin_epoch(&"carts".into(), 3, 4).await,
-        Err(StoreError::Refused { highest: 5 })
-    );
+    let [released, new] = [released, new].map(|url| server.run(&url, &objects).unwrap());
+    let missing = released.lines().filter(|object| !new.lines().any(|other| other == *object));
+    assert_eq!(Vec::from_iter(missing), [""; 0]);
+    assert!(!new.lines().any(|object| object == "version 3"));
+}
+
+#[tokio::test]
+async fn every_golden_database_is_migrated_once() {
+    let Some(server) = Postgres::start().unwrap() else { return };
+    let files = fs::read_dir("tests/golden").unwrap().map(|file| file.unwrap().path());
+    for golden in files.filter(|path| path.extension().is_some_and(|it| it == "sql")) {
+        let url = server.database().unwrap();
+        let dump = fs::read_to_string(&golden).unwrap();
+        if !dump.contains("CREATE SCHEMA") {
+            server.run(&url, "CREATE SCHEMA tellwire").unwrap();
+        }
+        server.run(&url, &dump).unwrap();
+        // Each migration rewrites its marker.
+        let markers = "SELECT name, xmin FROM tellwire.about ORDER BY name";
+        Store::connect(&url).await.unwrap();
+        let migrated = server.run(&url, markers).unwrap();
+        let store = Store::connect(&url).await.unwrap();
+        assert_eq!(server.run(&url, markers).unwrap(), migrated, "{golden:?}");
+        assert_eq!(store.write(vec![append("new")]).await, Ok(Outcome::Written(1)), "{golden:?}");
+    }
 }
 
 #[tokio::test]
 async fn migration_lost_in_failover_is_reapplied() {
     let Some(server) = Postgres::start().unwrap() else { return };
     let url = server.url("postgres", "postgres");
-    restore_released(&server, "postgres", "postgres");
+    restore_unmigrated(&server, "postgres", "postgres");
     let store = Store::connect(&url).await.unwrap();
     server.run(&url, "DROP SCHEMA tellwire CASCADE").unwrap();
-    restore_released(&server, "postgres", "postgres");
+    restore_unmigrated(&server, "postgres", "postgres");
     server.crash().unwrap();
     server.start_again().unwrap();
     assert_eq!(store.write(vec![append("new")]).await, Ok(Outcome::Written(1)));
@@ -208,12 +242,10 @@ async fn limited_encoding_rejects_new_store_but_not_existing_one() {
     assert_eq!(keys, Ok(vec![key]));
 
     let latin = server.url("postgres", "latin");
-    let released = [
-        include_str!("../schema/base/tables.sql"),
-        include_str!("../schema/base/functions.sql"),
-    ]
-    .concat();
-    server.run(&latin, &format!("CREATE SCHEMA tellwire; {released}")).unwrap();
+    let base =
+        [include_str!("../schema/base/tables.sql"), include_str!("../schema/base/functions.sql")]
+            .concat();
+    server.run(&latin, &format!("CREATE SCHEMA tellwire; {base}")).unwrap();
     let store = Store::connect(&latin).await.unwrap();
     let read = |key: &str| store.session().entity("carts".into(), key.into());
     // The key that cannot be represented does not fail the reads that share its query.

@@ -91,21 +91,6 @@ async fn single_write_is_refused_after_waiting_for_a_claim_or_an_edit() {
     }
 }
 
-#[tokio::test]
-async fn new_schema_has_the_functions_of_the_last_release() {
-    let Some(server) = Postgres::start().unwrap() else { return };
-    let database = Database::create(&server).await;
-    let released = std::fs::read_to_string("tests/golden/functions-5.txt").unwrap();
-    let names = [Arg::escaped(released.lines().map(Some))];
-    let missing = "SELECT name FROM unnest($1) name WHERE to_regprocedure(name) IS NULL";
-    let missing = database.link.rows(&database.target, missing, &names).await.unwrap();
-    assert_eq!(Vec::from_iter(missing.iter().map(|row| row.get::<_, String>(0))), [""; 0]);
-
-    let (sql, args) = shortcut(&[change(KEY, (0, 2), Some(0), Some(1))], 1);
-    let released_call = sql.replace("write_state_7", "write_state_6").replace(", NULL)", ")");
-    assert_eq!(database.call((released_call, args)).await, Some(vec![0]));
-}
-
 /// Returns a batch with one write for each operation.
 fn batch(ops: &[WriteOp]) -> Batch {
     let write = |op: &WriteOp| (Write { ops: vec![op.clone()], done: None }, Instant::now());

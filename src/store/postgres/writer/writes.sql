@@ -375,10 +375,9 @@ BEGIN
     RETURN outcomes;
 END $$;
 
--- Commits a batch of writes. Nodes of earlier releases call `write_2` to `write_6`, which are in
--- `released/`. All conditions of a write are evaluated before any of its steps is applied, and
--- a refused write does not affect the others. Rows are locked in the order of the parts, and
--- `patience` is the lock timeout.
+-- Commits a batch of writes. All conditions of a write are evaluated before any of its steps is
+-- applied, and a refused write does not affect the others. Rows are locked in the order of the
+-- parts, and `patience` is the lock timeout.
 --
 -- Returns one outcome per write:
 --   n >= 0    success; n is the version of a claimed entity, the number of parked records affected,

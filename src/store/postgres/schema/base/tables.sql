@@ -1,5 +1,5 @@
--- The tables of a store, schema version 2. This file is the schema as released; changes belong in a
--- migration (`migrations.rs`).
+-- The tables of a store, schema version 2. An existing database never runs this file again, so
+-- changes belong in a migration (`migrations.rs`).
 --
 -- Record numbers are consecutive and follow the commit order: a writer locks the journal's row
 -- until the commit, and reads the last record in the statement after the lock. A sequence is

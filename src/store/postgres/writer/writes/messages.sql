@@ -1,7 +1,7 @@
 -- The functions of the migration `writes` that change stored messages.
 --
 -- The caller prefixes a step with `shared` if the step may share a statement with other steps;
--- `batch/messages.rs` has the rule. Nodes of earlier releases send no such steps.
+-- `batch/messages.rs` has the rule.
 
 -- Locks the stored messages that are updated or deleted, and checks that they are unchanged. Also
 -- returns the location of each of these rows.
