@@ -4,6 +4,20 @@
 //! opens a second, read-only instance of redb on an image of the file that appears to have crashed,
 //! and aborts the repair after the verification. The check reads the retained data once, and the
 //! main instance remains in use meanwhile.
+//!
+//! # Why not `Database::check_integrity`
+//!
+//! The image edits a copy of redb's private header, which pins the version of redb. Opening a small
+//! file also calls redb's public check, but in redb 2.6.4 that check cannot replace the image:
+//!
+//! - It needs exclusive access, and panics while any transaction is open. A backup, a copy or a
+//!   compaction would stop all reads and writes for three passes over the file.
+//! - It repairs as it checks. If the last commit is damaged, it falls back to the previous commit
+//!   and writes that one to the file, which discards acknowledged writes.
+//! - It comes too late for the header. redb ignores the header's checksum when it opens a cleanly
+//!   closed file, and at once writes the header back with a new, valid checksum.
+//! - A second instance on a snapshot of a live file would check redb's system tables too. No read
+//!   transaction protects their pages from reuse, so an intact file could appear damaged.
 
 use std::io::{self, ErrorKind};
 use std::panic::{AssertUnwindSafe, catch_unwind};
