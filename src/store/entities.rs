@@ -24,9 +24,9 @@ pub(crate) type EncodedState = (String, Vec<u8>);
 /// Identifies the stored state of an entity, for a compare-and-set.
 ///
 /// The version is a digest of the stored format and bytes instead of a counter. The version
-/// therefore also reflects writes by older releases and by operators, and a failover cannot reuse a
-/// version for a different state. A state that returns to the same bytes has the same version,
-/// which is harmless because a write based on that version loses nothing.
+/// therefore also reflects writes by operators, and a failover cannot reuse a version for a
+/// different state. A state that returns to the same bytes has the same version, which is
+/// harmless because a write based on that version loses nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Version(pub(crate) u64);
 

@@ -44,7 +44,7 @@ pub(crate) struct IdPage {
 /// The record that an entity had rows of a type before it got an unverified revision.
 ///
 /// Each change of a record adds a numbered [layout](super::layouts) that no value refers to, so
-/// earlier releases ignore the record, and keep it in their backups and copies.
+/// the record needs no table of its own, and backups and copies keep it.
 pub(crate) struct IdRecord(String);
 
 impl IdPage {

@@ -76,6 +76,6 @@ impl Drop for CopyLock<'_> {
     }
 }
 
-/// The format version of a destination until its copy is verified. Earlier releases refuse the
-/// store because they take it for the work of a newer release.
+/// The format version of a destination until its copy is verified. It is higher than any real
+/// version, so that no program takes the store for a complete one.
 pub(super) const UNFINISHED_VERSION: u32 = 999_999;

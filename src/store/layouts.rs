@@ -189,8 +189,8 @@ impl FromIterator<StoredLayout> for Layouts {
 
 /// Returns a stored format with the texts of its layouts. May block.
 ///
-/// A layout can be missing after a copy by an earlier release. Its values then keep only the hash
-/// of the layout.
+/// A layout can be missing after a copy by a program without layouts. Its values then keep only the
+/// hash of the layout.
 pub(crate) fn complete(backend: &dyn Backend, mut format: String) -> Result<String, StoreError> {
     let mut unknown = BTreeSet::new();
     backend.layouts().add_known(&mut format, &mut unknown);
@@ -206,6 +206,6 @@ fn has_valid_texts(format: &str) -> bool {
     layouts.all(|(hash, text)| layout_hash(text) == hash)
 }
 
-/// The maximum length in bytes of a format that keeps its texts. Releases without layouts pass a
-/// stored format on unchanged, and refuse a longer one in a journal sync.
+/// The maximum length in bytes of a format that keeps its texts. Every value that has the
+/// format carries them.
 const MAX_INLINE_BYTES: usize = 2_048;

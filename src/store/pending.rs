@@ -176,7 +176,7 @@ impl PendingRow {
     /// recurring reminder that is waiting after crashes returns to its schedule if the message has
     /// changed.
     pub(super) fn set_again(self, new: &Self) -> Option<Self> {
-        // Layouts are compared only if both rows have them, because earlier releases write none.
+        // Layouts are compared only if both rows have them, because old rows have none.
         let is_same_format = compared_format(&self.format) == compared_format(&new.format)
             || self.format == without_layouts(&new.format)
             || new.format == without_layouts(&self.format);

@@ -95,8 +95,8 @@ impl Position {
 /// Returns whether `record` was handled, given that `last` is the last handled record.
 ///
 /// Within a term, both the time and the number increase with each record. If only one value
-/// increases, the record comes from an older release without terms, and was appended after its
-/// journal was restored from a backup.
+/// increases, the record was stored without a term, and was appended after its journal was
+/// restored from a backup.
 pub(crate) fn was_handled(last: RecordStamp, record: RecordStamp) -> bool {
     record == last || record.time < last.time && record.number < last.number
 }

@@ -31,7 +31,7 @@ pub(crate) struct ReceiptQuery {
 pub(crate) type StoredReplies = Vec<Option<EncodedState>>;
 
 /// Appends a fingerprint to the format of a reply, in the manner of an
-/// [attribute](super::attributes). Earlier releases skip the word, so a rollback remains possible.
+/// [attribute](super::attributes).
 pub(crate) fn join_fingerprint(format: String, fingerprint: Option<u128>) -> String {
     match fingerprint {
         Some(fingerprint) => format!("{format}{FINGERPRINT}{fingerprint:032x}"),

@@ -115,7 +115,7 @@ pub(crate) struct ParkedRun {
 pub(crate) struct Snapshot {
     /// The number of the last record included in the state.
     pub(crate) number: u64,
-    /// The [format](crate::format) of the state. Empty if an earlier release wrote the snapshot.
+    /// The [format](crate::format) of the state. Empty if the snapshot was stored without one.
     pub(crate) format: String,
     pub(crate) state: Vec<u8>,
 }

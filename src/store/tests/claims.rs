@@ -53,7 +53,7 @@ async fn check_answers(store: &Store) {
     assert_eq!(held.version, renewed.version, "the lease has not expired");
     assert_eq!(second, unused, "a refused claim ends the request");
 
-    // A short renewal keeps the 15 s of an earlier release, and still changes the version.
+    // A short renewal keeps up to 15 s of the previous one, and still changes the version.
     let [short, _] = take(&unused).await;
     assert!(short.version != renewed.version);
     assert!(!short.remaining.is_zero() && short.remaining < 2 * TTL, "{short:?}");

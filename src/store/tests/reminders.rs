@@ -1,4 +1,4 @@
-//! Reminders that one release sets, and another release sets again.
+//! Reminders that are set again with a slightly different format.
 
 use std::sync::Arc;
 
@@ -7,9 +7,9 @@ use crate::codec::format::{layout_hash, with_exact};
 use crate::store::pending::{Attributes, DueQuery, PendingChange, PendingRow, RowStatus};
 use crate::store::{Store, WriteOp};
 
-/// Without `!exact`, the row is that of the first release with layouts.
+/// Old rows have a layout, but lack `!exact`.
 #[tokio::test]
-async fn reminder_keeps_its_id_across_releases_with_and_without_exact() {
+async fn reminder_keeps_its_id_with_and_without_exact() {
     let Some(stores) = Stores::open().await else { return };
     let earlier = format!("bincode:a.v1.A ~{:016x}=struct(a:u8)", layout_hash("struct(a:u8)"));
     let exact = with_exact(&earlier);

@@ -34,7 +34,7 @@ async fn open_unfinished(backend: &Backend) -> Store {
         }
         Backend::Database { url, .. } => {
             assert!(is_refused(Store::connect(url).await));
-            // Earlier releases refuse any version above 2.
+            // A program that does not know unfinished copies refuses any version above 2.
             let version = "SELECT value::int > 2 FROM tellwire.about WHERE name = 'version'";
             assert_eq!(backend.sql(version).unwrap(), "t");
             Store::connect_for_copy(url).await.unwrap()

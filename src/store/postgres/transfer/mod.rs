@@ -244,8 +244,8 @@ fn standby_warning(session: &Session<'_>) -> Result<Option<String>, CopyError> {
     Ok(is_standby.then(|| STANDBY.to_owned()))
 }
 
-const UNIDENTIFIED: &str = "and cannot be identified; if it is a node of an earlier release, stop \
-    the node and copy again";
+const UNIDENTIFIED: &str =
+    "and cannot be identified; if it belongs to a node, stop the node and copy again";
 const STANDBY: &str = "the server is a standby, which may lag and does not show the nodes of the \
     primary; the copy lacks their later writes";
 /// Every write of a node adds a row to `batches`.

@@ -11,9 +11,9 @@ pub(crate) const MARK_SESSION: &str = "pg_try_advisory_lock_shared(1952803948, 2
 /// Such sessions come first, and are followed by the sessions whose statements are hidden. `$1`
 /// holds the sessions to ignore.
 ///
-/// Nodes of all releases keep a connection open. Earlier releases take no lock, and are recognized
-/// by their `application_name` or their last statement. The sessions of transfers have a name of
-/// their own.
+/// Every node keeps a connection open. A pooler may replace the session that has the lock, so a
+/// session is also recognized by its `application_name` or its last statement. The sessions of
+/// transfers have a name of their own.
 pub(crate) const OTHER_SESSION: &str = r"SELECT format(
         'the session %s (%s) of the role %s from %s is connected', pid,
         coalesce(nullif(application_name, ''), 'unnamed'), usename,

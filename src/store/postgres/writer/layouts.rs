@@ -44,7 +44,7 @@ pub(super) async fn insert(
     args: &[Arg],
 ) -> Result<(), Failure> {
     match link.rows(&backend.target, INSERT, args).await {
-        // Earlier releases did not need this privilege, so its lack must not stop their users.
+        // No other write needs this privilege, and a value can carry its own layout.
         Err(Failure::Denied(reason)) => {
             backend.layouts.keep_inline();
             tracing::warn!(

@@ -1,6 +1,5 @@
 //! Journal deletion. The row in `journals` stays, with [`DELETED_FORMAT`] as its format, so that
-//! neither the name nor the journal number is used again. Earlier releases see a journal of an
-//! unknown type.
+//! neither the name nor the journal number is used again.
 
 use std::ops::RangeBounds;
 use std::sync::Arc;

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `gaps` | as in `handled` | the first and last record number of each skipped range |
 //!
-//! The table is created on demand, and earlier releases ignore the table.
+//! The table is created on demand.
 
 use std::sync::Arc;
 

@@ -1,8 +1,7 @@
 //! Parked records and out-of-order acknowledgements.
 //!
 //! The tables hold the records for which a follower has used up all attempts, and track which of
-//! the latest records each receiver has handled. The tables are created on demand, and earlier
-//! releases ignore them.
+//! the latest records each receiver has handled. The tables are created on demand.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;

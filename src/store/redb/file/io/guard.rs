@@ -81,7 +81,7 @@ impl Guard {
         // The fsync also reports earlier background writeback errors.
         let sync_failed = file.sync_data(false).is_err();
         let marked = Mount::read_unsynced(&*file)?;
-        // Earlier releases do not record the mount, so assume the current mount.
+        // If the marker names no mount, assume the current mount.
         if sync_failed || marked.is_some_and(|mount| !mount.is_known()) {
             write_unsynced_marker(&*file, mount);
         }

@@ -149,8 +149,8 @@ const LOCAL_FS_TYPES: &[&str] = &[
 /// between the mount and `UNSYNCED`.
 const MARKER_OFFSET: u64 = (PAGE_SIZE - MARKER_BYTES) as u64;
 const MARKER_BYTES: usize = 40;
-/// Marks that the disk may lack data present in the page cache. Earlier releases write only these
-/// bytes, without the mount.
+/// Marks that the disk may lack data present in the page cache. An old file may have only
+/// these bytes, without the mount.
 const UNSYNCED: &[u8] = b"unsynced";
 
 #[cfg(test)]
@@ -190,7 +190,7 @@ mod tests {
             assert_eq!(Mount::read_unsynced(&file).unwrap(), Some(mount));
             Mount::clear_unsynced(&file).unwrap();
         }
-        // Write the marker without a mount, as earlier releases do.
+        // An old file may have the marker without a mount.
         file.write(PAGE_SIZE as u64 - 8, UNSYNCED).unwrap();
         assert_eq!(Mount::read_unsynced(&file).unwrap(), Some(Mount::default()));
         assert!(FIRST_WRITE_MARKER.is_set(&file).unwrap());
