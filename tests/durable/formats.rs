@@ -63,18 +63,19 @@ async fn new_file_and_copy_have_the_current_format_but_no_unused_tables() {
 
 #[tokio::test]
 async fn only_a_writable_open_raises_the_format_of_an_old_file() {
+    let verify = async |store: &Store| store.verify_kind::<String>("owner").await.unwrap();
     for format in 1..FORMAT {
         let backend = unpack(&format!("tests/golden/store-{format}.lz4"));
         let original = fs::read(path(&backend)).unwrap();
         let source = Store::open_read_only(path(&backend)).unwrap();
-        source.verify_kind::<String>("owner").await.unwrap();
+        let report = verify(&source).await;
         source.copy_to(&Store::in_memory()).await.unwrap();
         drop(source);
         assert!(fs::read(path(&backend)).unwrap() == original, "format {format}");
         let before = open_copy(&backend);
         assert_eq!(stored_version(&before), format);
 
-        drop(backend.open().await);
+        assert_eq!(verify(&backend.open().await).await.to_string(), report.to_string());
         let after = open_database(&backend).await;
         assert_eq!(stored_version(&after), FORMAT);
         for table in ["pending", "receipts", "indexes", "rows"].map(String::from) {
