@@ -2,8 +2,7 @@
 
 use tellwire::membership::event::StopCause;
 use tellwire::membership::member::MemberStatus;
-use tellwire::membership::profile::Profile;
-use tellwire::testkit::cluster::{SimCluster, Start};
+use tellwire::testkit::cluster::SimCluster;
 
 use crate::{
     check, form_cluster, none_downed, random, run_for_random, running, secs, status, wait_agreed,
@@ -98,27 +97,6 @@ fn single_cut_link_downs_one_of_its_ends() {
         cluster.run_for(secs(120))?;
         let downed: Vec<_> = (1..=nodes).filter(|node| !running(cluster).contains(node)).collect();
         cluster.require("one end of the link was downed", downed == [left] || downed == [right])?;
-        wait_agreed(cluster, secs(60))
-    });
-}
-
-#[test]
-fn cut_link_downs_both_ends_if_member_lacks_partial_partition_rule() {
-    check("cut_link_downs_both_ends_if_member_lacks_partial_partition_rule", |cluster| {
-        let nodes = random(cluster, 5..=8);
-        // With 32 roles, the profile has no space for the role that announces support for the
-        // partial partition rule.
-        let roles = (0..32).filter_map(|number| format!("role-{number}").parse().ok());
-        let profile = Profile::default().with_roles(roles).unwrap_or_default();
-        cluster.start(1, Start::default().with_profile(profile));
-        cluster.join(1, &[1, 2]);
-        cluster.boot(2..=nodes, &[1, 2]);
-        wait_agreed(cluster, secs(60))?;
-        let cut = cut_random_link(cluster, nodes);
-        let rest: Vec<_> = (1..=nodes).filter(|node| !cut.contains(node)).collect();
-        cluster.run_until("only the other members are running", secs(120), |cluster| {
-            running(cluster) == rest
-        })?;
         wait_agreed(cluster, secs(60))
     });
 }

@@ -1,12 +1,11 @@
 //! Model checking of the takeover with a database URL. A roster renews, loses or releases its
 //! lease, while a contender reads the lease and takes it, in every possible order.
 //!
-//! The roster has a relay of this release, and may also have a relay of e091f3e. The contender may
-//! be of either release. Requests are delayed, links fail, and the database's clock steps.
-//! One row stands for both of the cluster's leases, which a statement renews together.
+//! Requests are delayed, links fail, and the database's clock steps. One row stands for both of the
+//! cluster's leases, which a statement renews together.
 //!
-//! A tick stands for 2 s. This release renews for five ticks, relies on three, and watches for
-//! three. e091f3e renews for seven ticks, relies on five, and is assumed to watch for none.
+//! A tick stands for 2 s. A relay renews for five ticks and relies on three, and a contender
+//! watches for three.
 
 use stateright::{Checker, Model, Property};
 
@@ -18,11 +17,9 @@ fn one_cluster_serves_and_a_contender_takes_over_in_time() {
 #[test]
 fn every_rule_of_the_takeover_is_needed() {
     for (rule, property) in [
-        (Rule::RenewalNeverShortens, EXCLUSIVITY),
         (Rule::RenewalChangesRow, EXCLUSIVITY),
         (Rule::TakeoverComparesRow, EXCLUSIVITY),
         (Rule::ContenderWatches, EXCLUSIVITY),
-        (Rule::ContenderAwaitsExpiry, EXCLUSIVITY),
         (Rule::ReleaseAwaitsHold, EXCLUSIVITY),
         (Rule::RenewalSparesReleased, RELEASE),
         (Rule::OnlyQuorumRenews, LIVENESS),
@@ -33,21 +30,14 @@ fn every_rule_of_the_takeover_is_needed() {
 }
 
 fn violations(without: Option<Rule>) -> Vec<&'static str> {
-    let mut found = Vec::new();
-    for (has_old_relay, is_contender_old) in [(false, false), (true, false), (true, true)] {
-        let model = Takeover { without, has_old_relay, is_contender_old };
-        found.extend(model.checker().spawn_bfs().join().discoveries().into_keys());
-    }
-    found
+    Takeover { without }.checker().spawn_bfs().join().discoveries().into_keys().collect()
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Rule {
-    RenewalNeverShortens,
     RenewalChangesRow,
     TakeoverComparesRow,
     ContenderWatches,
-    ContenderAwaitsExpiry,
     ReleaseAwaitsHold,
     RenewalSparesReleased,
     OnlyQuorumRenews,
@@ -56,8 +46,6 @@ enum Rule {
 
 struct Takeover {
     without: Option<Rule>,
-    has_old_relay: bool,
-    is_contender_old: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
@@ -65,7 +53,6 @@ struct State {
     holder: Holder,
     /// The ticks until the lease expires, by the database's clock.
     lease: u8,
-    has_stepped: bool,
     roster: Roster,
     /// The ticks for which any relay relies on its latest renewal.
     relies: u8,
@@ -118,7 +105,6 @@ enum Step {
     SendRenewal,
     ApplyRenewal,
     LoseRenewal,
-    RenewAsOld,
     ToggleLink,
     Read,
     Take,
@@ -142,7 +128,7 @@ impl Model for Takeover {
             Step::Release,
         ]);
         steps.extend([Step::Grant, Step::SendRenewal, Step::ApplyRenewal, Step::LoseRenewal]);
-        steps.extend([Step::RenewAsOld, Step::ToggleLink, Step::Read, Step::Take]);
+        steps.extend([Step::ToggleLink, Step::Read, Step::Take]);
     }
 
     fn next_state(&self, state: &State, step: Step) -> Option<State> {
@@ -175,14 +161,9 @@ impl Takeover {
         let lacks_quorum = state.roster == Roster::LacksQuorum;
         match step {
             Step::Tick => self.tick(state)?,
-            // Beside e091f3e, the clock may step once by 4 s. Otherwise it may do anything.
-            Step::AdvanceClock if self.has_old_relay && state.has_stepped => return None,
-            Step::AdvanceClock => {
-                state.lease = state.lease.saturating_sub(CLOCK_STEP);
-                state.has_stepped = self.has_old_relay;
-            }
+            Step::AdvanceClock => state.lease = state.lease.saturating_sub(CLOCK_STEP),
             // A step back during a takeover only delays the expiry, by the size of the step.
-            Step::RewindClock if !self.has_old_relay && has_quorum => {
+            Step::RewindClock if has_quorum => {
                 state.lease = (state.lease + 1).min(LEASE);
             }
             Step::ToggleQuorum if has_quorum => state.roster = Roster::LacksQuorum,
@@ -199,11 +180,6 @@ impl Takeover {
             }
             Step::ApplyRenewal => self.renew(state)?,
             Step::LoseRenewal => state.delayed = None,
-            Step::RenewAsOld if self.has_old_relay && has_quorum => {
-                (state.holder == Holder::Roster).then_some(())?;
-                (state.lease, state.relies) = (OLD_LEASE, OLD_RELIED_ON);
-                state.contender.is_current = false;
-            }
             Step::ToggleLink => {
                 state.contender.is_cut_off ^= true;
                 if !self.has(Rule::WatchSurvivesOutages) {
@@ -223,11 +199,9 @@ impl Takeover {
             state.holder = Holder::Roster;
         }
         if state.holder == Holder::Roster {
-            let keeps_longer = self.has(Rule::RenewalNeverShortens);
-            let lease = if keeps_longer { state.lease.max(LEASE) } else { LEASE };
-            let is_changed = lease != state.lease || self.has(Rule::RenewalChangesRow);
+            let is_changed = state.lease != LEASE || self.has(Rule::RenewalChangesRow);
             state.contender.is_current &= !is_changed;
-            (state.lease, state.relies) = (lease, state.relies.max(RELIED_ON - age));
+            (state.lease, state.relies) = (LEASE, state.relies.max(RELIED_ON - age));
         }
         Some(())
     }
@@ -244,12 +218,11 @@ impl Takeover {
 
     fn may_take(&self, state: &State) -> bool {
         let Contender { is_cut_off, is_current, watched, .. } = state.contender;
-        let has_expired = state.lease == 0 || !self.has(Rule::ContenderAwaitsExpiry);
+        let has_expired = state.lease == 0;
         let has_watched = watched == WATCH || !self.has(Rule::ContenderWatches);
         let is_unchanged = is_current || !self.has(Rule::TakeoverComparesRow);
         !is_cut_off
             && match state.holder {
-                Holder::Roster if self.is_contender_old => state.lease == 0,
                 Holder::Roster => has_expired && has_watched && is_unchanged,
                 Holder::Nobody => true,
                 Holder::Contender => false,
@@ -296,8 +269,6 @@ const LIVENESS: &str = "a contender takes the lease of a roster without a quorum
 const LEASE: u8 = 5;
 const RELIED_ON: u8 = 3;
 const WATCH: u8 = 3;
-const OLD_LEASE: u8 = 7;
-const OLD_RELIED_ON: u8 = 5;
 const CLOCK_STEP: u8 = 2;
-/// The longest lease, or a delayed renewal and its lease.
-const MAX_WAIT: u8 = OLD_LEASE;
+/// A delayed renewal and its lease.
+const MAX_WAIT: u8 = RELIED_ON - 1 + LEASE;
