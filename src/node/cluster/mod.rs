@@ -531,8 +531,8 @@ impl Cluster {
     ///   run twice.
     /// - The member no longer counts on this side of the partition, so both sides may survive.
     ///
-    /// The node logs these warnings at WARN level, and
-    /// [`down_with_warnings`](Self::down_with_warnings) also returns them to the caller.
+    /// The method returns one warning for each consequence that applies, and the node logs these
+    /// warnings at WARN level. The list is empty if the member is known to have stopped.
     ///
     /// The method returns once this node has made the change. Gossip informs the other members.
     ///
@@ -548,24 +548,7 @@ impl Cluster {
     ///
     /// This method is cancel safe. If the future is dropped, the command takes effect either fully
     /// or not at all.
-    pub async fn down(&self, node: &Address) -> Result<(), ChangeRefused> {
-        self.down_with_warnings(node).await.map(drop)
-    }
-
-    /// Downs the members at an address like [`down`](Self::down), and returns warnings.
-    ///
-    /// Each warning is one line that describes a consequence if the member is still running. The
-    /// list is empty if the member is known to have stopped.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`ChangeRefused`] if there is no member at the address, or if this node is not a
-    /// member. Nothing was changed.
-    ///
-    /// # Cancel safety
-    ///
-    /// This method is cancel safe in the same way as `down`.
-    pub async fn down_with_warnings(&self, node: &Address) -> Result<Vec<String>, ChangeRefused> {
+    pub async fn down(&self, node: &Address) -> Result<Vec<String>, ChangeRefused> {
         let node = node.clone();
         Ok(self.ask(|done| ClusterCommand::Down { node, done }).await??)
     }

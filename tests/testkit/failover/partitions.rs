@@ -136,7 +136,7 @@ async fn manual_down_gives_a_minority_no_quorum() {
     cluster.network.split(&[&[0, 1, 2], &[3, 4]]).unwrap();
     for node in 0..3 {
         let address = cluster.node(node).address();
-        let warnings = cluster.node(3).cluster().down_with_warnings(&address).await.unwrap();
+        let warnings = cluster.node(3).cluster().down(&address).await.unwrap();
         assert_eq!(warnings.len(), 1, "{warnings:?}");
     }
     for _ in 0..6 {
@@ -152,7 +152,9 @@ async fn manual_down_of_the_older_of_two_nodes_keeps_the_younger() {
     let cluster = Cluster::start(2).await;
     let younger = cluster.node(1);
     let incarnation = younger.unique_address();
-    let down = async { younger.cluster().down(&cluster.node(0).address()).await.unwrap() };
+    let down = async {
+        younger.cluster().down(&cluster.node(0).address()).await.unwrap();
+    };
     let time = cluster.time_failover((0, 1), down).await;
     assert!(time < SECOND, "{time:?}");
     cluster.wait_until_active(0..2).await;

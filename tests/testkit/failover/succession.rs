@@ -54,7 +54,7 @@ async fn cluster_that_has_dismissed_its_missed_member_serves_without_the_backend
     sleep(10 * SECOND).await;
     let explanation = cluster.node(0).cluster().explain().await.unwrap();
     assert!(explanation.to_string().contains(&format!("missed: {lost}")), "{explanation}");
-    let warnings = cluster.node(2).cluster().down_with_warnings(&lost).await.unwrap();
+    let warnings = cluster.node(2).cluster().down(&lost).await.unwrap();
     assert_eq!(warnings.len(), 1);
     set_away(&connections, true);
     sleep(30 * SECOND).await;

@@ -61,7 +61,7 @@ impl Gossiper {
                  lease backend, there will be two clusters, each running its own singletons"
             )]);
         }
-        let warnings = self.machine.handle_down_with_warnings(now(), node)?;
+        let warnings = self.machine.handle_down(now(), node)?;
         if !self.failover.standing().is_active() {
             return Ok(warnings);
         }
