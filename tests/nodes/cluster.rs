@@ -411,6 +411,8 @@ async fn members_see_each_others_profiles(net: Net) {
     assert!(state.self_member().unwrap().profile().has_role("front"));
     let bad_role = fast_builder(&net).roles(["no spaces, please"]).start().await;
     assert!(matches!(bad_role, Err(StartError::Profile(_))), "{bad_role:?}");
+    let many_roles = fast_builder(&net).roles((0..25).map(|n| format!("r{n}"))).start().await;
+    assert!(matches!(many_roles, Err(StartError::Profile(_))), "{many_roles:?}");
     let mut settings = fast_settings();
     settings.gossip_interval = Duration::ZERO;
     let bad_interval = fast_builder(&net).cluster_settings(settings).start().await;

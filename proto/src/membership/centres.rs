@@ -60,8 +60,7 @@ pub type LostCentres = BTreeMap<Label, BTreeSet<UniqueAddress>>;
 /// An observer reports a data centre if it finds a member there unreachable and no member there
 /// reachable. At least half of the local observers must agree, because a single observer may have a
 /// problem with its own link. Observers that are `Down`, `Exiting` or unreachable themselves do not
-/// count. The threshold excludes members that are not yet `Up`, and nodes of the first release,
-/// which do not monitor other data centres.
+/// count. The threshold excludes members that are not yet `Up`.
 ///
 /// A data centre in `previous` stays unreachable until one of its observers withdraws the report.
 /// New members have had no time to detect the failure, so their silence is no evidence of recovery.
@@ -78,9 +77,7 @@ pub fn unreachable(view: &Perspective<'_>, previous: &LostCentres) -> LostCentre
             lost.entry(centre.clone()).or_default().insert(monitor.clone());
         }
     }
-    let is_expected =
-        |member: &&&Member| member.status().takes_part() && member.profile().supports_v2();
-    let expected = monitors.iter().filter(is_expected).count();
+    let expected = monitors.iter().filter(|member| member.status().takes_part()).count();
     lost.retain(|centre, observers| {
         let is_monitor = |node: &UniqueAddress| monitors.iter().any(|member| member.node() == node);
         let has_withdrawn = |node: &UniqueAddress| !observers.contains(node) && is_monitor(node);
@@ -189,7 +186,7 @@ mod tests {
     fn three_centres() -> Gossip {
         let mut state = Gossip::default();
         for (centre, nodes) in [("default", 1..=3), ("moon", 11..=12), ("mars", 21..=21)] {
-            let profile = Profile::default().with_data_centre(label(centre)).with_capabilities();
+            let profile = Profile::default().with_data_centre(label(centre));
             for n in nodes {
                 join(&mut state, n, profile.clone(), Up);
             }
@@ -303,21 +300,9 @@ mod tests {
     }
 
     #[test]
-    fn threshold_excludes_nodes_of_first_release() {
-        let mut state = three_centres();
-        for n in 4..=5 {
-            join(&mut state, n, Profile::default(), Up);
-        }
-        for n in [1, 2] {
-            report(&mut state, n, &[21], Unreachable);
-        }
-        assert_eq!(lost(&state), [("mars".to_owned(), vec![1, 2])]);
-    }
-
-    #[test]
     fn threshold_excludes_joining_members() {
         let mut state = three_centres();
-        let profile = Profile::default().with_capabilities();
+        let profile = Profile::default();
         for n in 4..=5 {
             join(&mut state, n, profile.clone(), Joining);
         }
@@ -334,7 +319,7 @@ mod tests {
             report(&mut state, n, &[11, 12], Unreachable);
         }
         let previous = lost_after(&state, &LostCentres::new());
-        let profile = Profile::default().with_capabilities();
+        let profile = Profile::default();
         for n in 4..=5 {
             join(&mut state, n, profile.clone(), Up);
         }

@@ -3,7 +3,7 @@
 //!
 //! A node that reaches only some members would be downed again, or would cause other members to be
 //! downed. The node therefore joins a cluster only after all contacts named in the cluster's
-//! summary have answered. Nodes of the first release send no summary, and so name no contacts.
+//! summary have answered.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -67,7 +67,7 @@ impl DiscoveryResponses {
     /// Returns whether a member of `cluster` should be asked again, because its summary may have
     /// been lost.
     ///
-    /// Returns `true` at most once per cluster, because a member of the first release never sends a
+    /// Returns `true` at most once per cluster, because a cluster without a speaker sends no
     /// summary.
     pub(super) fn should_request_summary(&mut self, cluster: ClusterId) -> bool {
         let may_be_lost =

@@ -3,7 +3,6 @@
 //!
 //! All types in this module are read-only snapshots, and do not influence the protocol.
 
-mod compat;
 mod diagnostics;
 mod unreachable;
 
@@ -12,9 +11,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-#[doc(hidden)]
-#[expect(deprecated, reason = "the released paths of these items")]
-pub use self::compat::{LONGEST_LINE, Met, Wrong, left_out, out_of_reach};
 use super::cluster_id::ClusterId;
 use super::downing::{Cause, Decision};
 use super::event::JoinRefusal;
@@ -26,7 +22,6 @@ use super::profile::Label;
 pub use super::reachability::ReachabilityStatus;
 pub use super::refusals::{Refusals, RefusedPdu};
 use crate::address::{Address, UniqueAddress};
-use crate::compat::phrase;
 use crate::diagnostic::{Code, Diagnostic, lines};
 use crate::event::{NodeEvent, OneLine};
 use crate::link_error::LinkError;
@@ -212,8 +207,6 @@ pub enum IslandOutlook {
     /// At least one of the clusters is configured to [stay
     /// separate](super::settings::Islands::KeepApart).
     KeptApart,
-    /// Both clusters have members of the first release, which do not support merging.
-    FirstVersion,
     /// Neither cluster is looking for the other; their nodes only exchange messages.
     Unsought,
 }
@@ -555,7 +548,7 @@ const JOIN_REMEDY: &str =
 
 impl fmt::Display for Island {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}, {}", self.member, phrase::OTHER_CLUSTER, self.cluster)?;
+        write!(f, "{} belongs to another cluster, {}", self.member, self.cluster)?;
         if let Some(members) = self.members {
             write!(f, ", members: {members}")?;
         }
@@ -566,7 +559,7 @@ impl fmt::Display for Island {
 impl fmt::Display for IslandOutlook {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Reuniting => f.write_str(phrase::ABOUT_TO_MERGE),
+            Self::Reuniting => f.write_str("the two are about to become one"),
             Self::Unsettled => f.write_str(
                 "the clusters merge once this cluster has converged and all of its members are \
                  reachable",
@@ -581,16 +574,8 @@ impl fmt::Display for IslandOutlook {
                  of one cluster with the settings of the other",
                 list(names)
             ),
-            Self::KeptApart => {
-                write!(
-                    f,
-                    "the clusters stay separate because one of them is set to {}",
-                    phrase::KEPT_APART
-                )
-            }
-            Self::FirstVersion => f.write_str(
-                "the clusters stay separate because both have members of the first release; \
-                 upgrade one of the clusters to a newer release",
+            Self::KeptApart => f.write_str(
+                "the clusters stay separate because one of them is set to `Islands::KeepApart`",
             ),
             Self::Unsought => f.write_str(
                 "the clusters have exchanged messages, but neither is looking for the other; run \

@@ -143,12 +143,6 @@ mod sets;
 mod shared_settings;
 mod tombstone_expiry;
 
-#[doc(hidden)]
-#[deprecated(note = "renamed to `summary`")]
-pub mod card {
-    pub use super::summary::{ClusterSummary as Card, Stance};
-}
-
 #[doc(inline)]
 pub use self::cluster_id::ClusterId;
 pub use self::event::{ClusterEvent, JoinRefusal, StopCause};

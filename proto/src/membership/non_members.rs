@@ -12,8 +12,7 @@
 //!      |--- HeartbeatReply n ------------------->|  accepts the buffered PDU and later PDUs
 //! ```
 //!
-//! Members of every version answer a heartbeat for their cluster from any sender. The exception is
-//! that members of the first version do not answer a sender that they have removed.
+//! A member answers a challenge for its cluster from any sender, even from a removed node.
 
 use std::mem::discriminant;
 use std::time::{Duration, Instant};

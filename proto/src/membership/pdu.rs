@@ -46,10 +46,6 @@ use crate::codec::{Bincode, Codec, CodecFault};
 ///              |=== Move ===> members of the smaller cluster, which join the larger cluster
 /// ```
 ///
-/// Legacy nodes, which run the first version of the protocol, understand only the variants up to
-/// `ExitingConfirmed`. Later variants are sent only to nodes that have advertised support in an
-/// `InitJoin` or in their profile.
-///
 /// `machine/authorization.rs` defines the accepted senders of every PDU.
 ///
 /// No PDU downs another node. Each node makes downing decisions locally, and the result spreads by

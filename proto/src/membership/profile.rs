@@ -86,7 +86,7 @@ impl fmt::Debug for Label {
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Profile {
-    /// The node's roles; at most 32.
+    /// The node's roles, including the reserved roles; at most 32.
     #[serde(deserialize_with = "deserialize_roles")]
     roles: BTreeSet<Label>,
     /// The version of the application running on the node.
@@ -99,11 +99,13 @@ impl Profile {
     /// Replaces the roles of the profile.
     ///
     /// # Errors
-    /// Returns [`ProfileError::TooManyRoles`] if there are more than 32 distinct roles.
+    /// Returns [`ProfileError::TooManyRoles`] if there are more than 24 distinct roles.
     pub fn with_roles(self, roles: impl IntoIterator<Item = Label>) -> Result<Self, ProfileError> {
-        let mut distinct = BTreeSet::new();
-        distinct.extend(roles);
-        Ok(Self { roles: check_roles(distinct)?, ..self })
+        let roles = BTreeSet::from_iter(roles);
+        if roles.len() > MAX_USER_ROLES {
+            return Err(ProfileError::TooManyRoles { count: roles.len() });
+        }
+        Ok(Self { roles, ..self })
     }
 
     /// Replaces the application version of the profile.
@@ -123,30 +125,26 @@ impl Profile {
         self.roles.iter().filter(|role| !is_reserved_role(role))
     }
 
-    /// Adds the reserved roles that announce support for newer protocol rules, as far as the role
-    /// limit allows.
-    pub(super) fn with_capabilities(mut self) -> Self {
-        for role in [V2_ROLE, AGREED_VOTES_ROLE] {
-            if let (Ok(role), true) = (role.parse(), self.roles.len() < MAX_ROLES) {
-                self.roles.insert(role);
-            }
-        }
-        self
+    /// Adds the reserved roles that every member announces.
+    pub(super) fn add_protocol_roles(&mut self) {
+        self.add_reserved_roles(&PROTOCOL_ROLES);
     }
 
-    /// Adds the reserved role that keeps the node's cluster from merging with other clusters, if
-    /// the role limit allows.
+    /// Adds the reserved role that keeps the node's cluster from merging with other clusters.
     pub(super) fn add_keep_apart_role(&mut self) {
-        if self.roles.len() < MAX_ROLES {
-            self.roles.insert(Label(KEEP_APART_ROLE.into()));
-        }
+        self.add_reserved_roles(&[KEEP_APART_ROLE]);
     }
 
-    /// Adds the reserved roles that announce support for a roster, as far as the role limit allows.
+    /// Adds the reserved roles that announce support for a roster.
     pub(super) fn add_failover_roles(&mut self) {
-        for role in [FAILOVER_ROLE, SUCCESSION_ROLE, SHARED_LOSSES_ROLE] {
+        self.add_reserved_roles(&[FAILOVER_ROLE, SUCCESSION_ROLE, SHARED_LOSSES_ROLE]);
+    }
+
+    fn add_reserved_roles(&mut self, roles: &[&str]) {
+        for role in roles {
+            // Only a deserialized profile can be full, and peers refuse a longer list.
             if self.roles.len() < MAX_ROLES {
-                self.roles.insert(Label(role.into()));
+                self.roles.insert(Label((*role).into()));
             }
         }
     }
@@ -177,15 +175,10 @@ impl Profile {
         self.has_role(KEEP_APART_ROLE)
     }
 
-    /// Returns whether the node supports the protocol rules added after the first version.
-    pub(super) fn supports_v2(&self) -> bool {
-        self.has_role(V2_ROLE)
-    }
-
-    /// Returns whether the node's downing decisions also consider which members counted before the
-    /// latest membership changes.
-    pub(super) fn supports_agreed_votes(&self) -> bool {
-        self.supports_v2() && self.has_role(AGREED_VOTES_ROLE)
+    /// Returns whether the node has so many roles that the protocol roles do not fit. Version
+    /// 06f4296f lets such a node start.
+    pub(super) fn is_overfull(&self) -> bool {
+        self.roles().count() + PROTOCOL_ROLES.len() > MAX_ROLES
     }
 
     /// Returns whether the node has the given role.
@@ -231,8 +224,8 @@ pub enum ProfileError {
         /// The length of the rejected string, in bytes.
         length: usize,
     },
-    /// More than 32 roles were given. Configure fewer roles.
-    #[error("too many roles: {count} (limit {MAX_ROLES})")]
+    /// More than 24 roles were given. Configure fewer roles.
+    #[error("too many roles: {count} (limit {MAX_USER_ROLES}); give the node fewer roles")]
     TooManyRoles {
         /// The number of distinct roles given.
         count: usize,
@@ -241,14 +234,7 @@ pub enum ProfileError {
 
 debug_in_words!(ProfileError);
 
-fn check_roles(roles: BTreeSet<Label>) -> Result<BTreeSet<Label>, ProfileError> {
-    match roles.len() {
-        0..=MAX_ROLES => Ok(roles),
-        count => Err(ProfileError::TooManyRoles { count }),
-    }
-}
-
-/// Returns whether `role` is a reserved capability marker of this version or a later version.
+/// Returns whether `role` is reserved by tellwire, even if this node does not know its meaning.
 fn is_reserved_role(role: &Label) -> bool {
     let number = role.as_str().strip_prefix(RESERVED_ROLE_PREFIX);
     number.is_some_and(|number| number.parse::<u8>().is_ok())
@@ -257,21 +243,25 @@ fn is_reserved_role(role: &Label) -> bool {
 fn deserialize_roles<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<BTreeSet<Label>, D::Error> {
-    check_roles(BTreeSet::deserialize(deserializer)?).map_err(D::Error::custom)
+    let roles = BTreeSet::deserialize(deserializer)?;
+    if roles.len() > MAX_ROLES {
+        return Err(D::Error::custom(format_args!("a profile has more than {MAX_ROLES} roles")));
+    }
+    Ok(roles)
 }
 
 /// The maximum length of a label, in bytes.
 const MAX_LABEL_BYTES: usize = 64;
-/// The maximum number of roles per node.
+/// The maximum number of roles in a profile on the wire, including the reserved roles.
 const MAX_ROLES: usize = 32;
+/// The maximum number of roles that a program may set, which leaves room for the reserved roles.
+const MAX_USER_ROLES: usize = 24;
 /// The prefix of the reserved roles that announce a node's capabilities. Capabilities are encoded
-/// as roles because the profile is the only information about a member that older nodes forward.
+/// as roles because members forward a role even if they do not know its meaning.
 const RESERVED_ROLE_PREFIX: &str = "tellwire.";
-/// Marks a node that supports the protocol rules added after the first version.
-const V2_ROLE: &str = "tellwire.2";
-/// Marks a node whose downing decisions also consider which members counted before the latest
-/// membership changes.
-const AGREED_VOTES_ROLE: &str = "tellwire.3";
+/// The roles that every member announces. Nodes of version 06f4296f fall back to other rules for
+/// downing and merging while a member lacks one of them.
+const PROTOCOL_ROLES: [&str; 2] = ["tellwire.2", "tellwire.3"];
 /// Marks a node that follows a roster.
 const FAILOVER_ROLE: &str = "tellwire.4";
 /// Marks a node that needs the cluster's lease for its work while members are lost.
@@ -285,7 +275,7 @@ const DEFAULT_DATA_CENTRE: &str = "default";
 
 #[cfg(test)]
 mod tests {
-    use super::{Label, MAX_LABEL_BYTES, MAX_ROLES, Profile, ProfileError};
+    use super::{Label, MAX_LABEL_BYTES, MAX_ROLES, MAX_USER_ROLES, Profile, ProfileError};
     use crate::codec::{Bincode, Codec};
 
     #[test]
@@ -307,27 +297,37 @@ mod tests {
         }
     }
 
-    #[test]
-    fn capability_roles_are_hidden_from_users() {
-        let backend: Label = "backend".parse().unwrap();
-        let profile = Profile::default().with_roles([backend.clone()]).unwrap().with_capabilities();
-        assert!(profile.supports_v2() && !Profile::default().supports_v2());
-        assert_eq!(profile.roles().collect::<Vec<_>>(), [&backend]);
-        let roles = (0..MAX_ROLES).map(|n| format!("r{n}").parse::<Label>().unwrap());
-        assert!(!Profile::default().with_roles(roles).unwrap().with_capabilities().supports_v2());
+    fn roles(count: usize) -> impl Iterator<Item = Label> {
+        (0..count).map(|n| format!("r{n}").parse().unwrap())
     }
 
     #[test]
-    fn too_many_roles_are_rejected_by_builder_and_decoder() {
-        let roles = |count: usize| (0..count).map(|n| format!("r{n}").parse::<Label>().unwrap());
-        assert!(Profile::default().with_roles(roles(MAX_ROLES)).is_ok());
-        let result = Profile::default().with_roles(roles(MAX_ROLES + 1));
-        assert_eq!(result, Err(ProfileError::TooManyRoles { count: MAX_ROLES + 1 }));
+    fn reserved_roles_fit_beside_most_user_roles_and_are_hidden() {
+        let mut profile = Profile::default().with_roles(roles(MAX_USER_ROLES)).unwrap();
+        profile.add_protocol_roles();
+        profile.add_keep_apart_role();
+        profile.add_failover_roles();
+        for number in [0, 2, 3, 4, 5, 6] {
+            assert!(profile.has_role(&format!("tellwire.{number}")), "{number}");
+        }
+        assert_eq!(profile.roles().count(), MAX_USER_ROLES);
+    }
 
-        let mut bytes = Vec::new();
-        let default = Profile::default();
-        let forged = Profile { roles: roles(MAX_ROLES + 1).collect(), ..default };
-        Bincode::encode(&forged, &mut bytes).unwrap();
-        assert!(<Bincode as Codec<Profile>>::decode(&bytes).is_err());
+    #[test]
+    fn too_many_user_roles_are_rejected() {
+        let result = Profile::default().with_roles(roles(25));
+        assert_eq!(result, Err(ProfileError::TooManyRoles { count: 25 }));
+    }
+
+    #[test]
+    fn decoder_accepts_up_to_32_roles() {
+        let decode = |count| {
+            let profile = Profile { roles: roles(count).collect(), ..Profile::default() };
+            let mut bytes = Vec::new();
+            Bincode::encode(&profile, &mut bytes).unwrap();
+            <Bincode as Codec<Profile>>::decode(&bytes)
+        };
+        assert!(decode(MAX_ROLES).is_ok());
+        assert!(decode(MAX_ROLES + 1).is_err());
     }
 }

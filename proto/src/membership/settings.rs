@@ -233,9 +233,6 @@ impl ClusterSettings {
     }
 
     /// Returns the settings that must match on all members, including the downing strategy.
-    ///
-    /// The result contains a string per setting for nodes of the first version, and individual
-    /// values for later versions.
     #[must_use]
     #[doc(hidden)]
     pub fn shared(&self, strategy: &dyn DowningStrategy) -> SharedSettings {
@@ -250,12 +247,8 @@ impl ClusterSettings {
             Unstable::Wait => "Wait",
         };
         let texts = [
-            ("heartbeat.interval", interval.clone()),
-            ("heartbeat.monitored", monitored.clone()),
-            ("detector", self.detector.legacy_text()),
-            ("downing.strategy", strategy.identity()),
-            ("downing.stable-after", stable_after.clone()),
-            ("downing.unstable", unstable.to_owned()),
+            // Without this key, a node of version 06f4296f refuses the settings.
+            ("version", "2".to_owned()),
             ("heartbeat.interval+time", interval),
             ("heartbeat.monitored+members", monitored),
             ("downing.strategy+is", strategy.identity()),
@@ -330,25 +323,6 @@ impl Default for DetectorSettings {
 }
 
 impl DetectorSettings {
-    /// Formats the settings exactly as the first version does, because nodes of that version
-    /// compare this string.
-    fn legacy_text(&self) -> String {
-        match self {
-            Self::Phi(phi) => format!(
-                "Phi(PhiSettings {{ threshold: {:?}, max_samples: {}, min_deviation: {}, \
-                 acceptable_pause: {}, first_estimate: {} }})",
-                phi.threshold,
-                phi.max_samples,
-                format_duration(phi.min_deviation),
-                format_duration(phi.acceptable_pause),
-                format_duration(phi.first_estimate),
-            ),
-            Self::Deadline { acceptable_pause } => {
-                format!("Deadline {{ acceptable_pause: {} }}", format_duration(*acceptable_pause))
-            }
-        }
-    }
-
     /// Returns the individual values that determine when a member becomes unreachable.
     fn shared_values(&self) -> Vec<(&'static str, String)> {
         match self {
@@ -449,8 +423,8 @@ pub enum ClusterSettingsError {
 
 debug_in_words!(ClusterSettingsError);
 
-/// Formats a duration in the largest unit that fits, up to seconds, such as `1.5s`. Nodes of the
-/// first version compare these strings, so the format must never change.
+/// Formats a duration in the largest unit that fits, up to seconds, such as `1.5s`. Nodes compare
+/// these strings, so the format must never change.
 fn format_duration(duration: Duration) -> String {
     let nanos = duration.as_nanos();
     let units = [(1_000_000_000, "s"), (1_000_000, "ms"), (1_000, "µs")];
@@ -506,7 +480,7 @@ mod tests {
     use crate::membership::downing::{
         Alone, DownAll, KeepMajority, KeepOldest, StableAfter, StaticQuorum, Unstable,
     };
-    use crate::membership::shared_settings::{Admission, VALUE_SEPARATOR};
+    use crate::membership::shared_settings::Admission;
 
     #[test]
     fn defaults_are_valid() {
@@ -530,50 +504,46 @@ mod tests {
     }
 
     #[test]
-    fn shared_setting_texts_are_stable_across_versions() {
-        let texts = |settings: ClusterSettings, strategy: &dyn super::DowningStrategy| {
+    fn shared_values_are_stable_across_versions() {
+        let values = |settings: ClusterSettings, strategy: &dyn super::DowningStrategy| {
             let shared: BTreeMap<Label, Label> = settings.shared(strategy).into();
-            let texts = shared.iter().filter(|(name, _)| !name.as_str().contains(VALUE_SEPARATOR));
-            texts.map(|(_, text)| text.to_string()).collect::<Vec<_>>()
+            shared.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>()
         };
+        assert_eq!(
+            values(ClusterSettings::default(), &KeepMajority::default()),
+            [
+                "detector+deviation=100ms",
+                "detector+kind=phi",
+                "detector+pause=3s",
+                "detector+threshold=8.000",
+                "downing.stable-after+time=Scaled",
+                "downing.strategy+is=KeepMajority-role-None",
+                "downing.unstable+is=DownAll",
+                "failover.exclusive+is=false",
+                "heartbeat.interval+time=1s",
+                "heartbeat.monitored+members=9",
+                "version=2",
+            ]
+        );
         let deadline = DetectorSettings::Deadline { acceptable_pause: Duration::from_secs(3) };
         let mut other = ClusterSettings { detector: deadline, ..ClusterSettings::local() };
         other.downing.unstable = Unstable::Wait;
-        let quorum = StaticQuorum::new(NonZeroUsize::MIN).with_role("db");
         assert_eq!(
-            texts(ClusterSettings::default(), &KeepMajority::default()),
+            values(other, &StaticQuorum::new(NonZeroUsize::MIN).with_role("db")),
             [
-                "Phi-PhiSettings-threshold-8.0-max_samples-1000--ed1a38b22564fb14",
-                "Scaled",
-                "KeepMajority-role-None",
-                "DownAll",
-                "1s",
-                "9"
+                "detector+kind=deadline",
+                "detector+pause=3s",
+                "downing.stable-after+time=Fixed-2s",
+                "downing.strategy+is=StaticQuorum-size-1-role-Some-db",
+                "downing.unstable+is=Wait",
+                "failover.exclusive+is=false",
+                "heartbeat.interval+time=200ms",
+                "heartbeat.monitored+members=9",
+                "version=2",
             ]
         );
-        assert_eq!(
-            texts(other, &quorum),
-            [
-                "Deadline-acceptable_pause-3s",
-                "Fixed-2s",
-                "StaticQuorum-size-1-role-Some-db",
-                "Wait",
-                "200ms",
-                "9"
-            ]
-        );
-        let oldest = KeepOldest::new(Alone::Keep);
-        assert_eq!(
-            texts(ClusterSettings::wan(), &oldest),
-            [
-                "Phi-PhiSettings-threshold-8.0-max_samples-1000--643c29ec5fa699cd",
-                "Fixed-40s",
-                "KeepOldest-alone-Keep-role-None",
-                "DownAll",
-                "2s",
-                "9"
-            ]
-        );
+        let oldest = values(ClusterSettings::wan(), &KeepOldest::new(Alone::Keep));
+        assert!(oldest.contains(&"downing.strategy+is=KeepOldest-alone-Keep-role-None".to_owned()));
     }
 
     #[test]
@@ -604,19 +574,12 @@ mod tests {
         let base = ClusterSettings::default();
         let names = |other: &ClusterSettings, strategy: &dyn super::DowningStrategy| {
             let required = base.shared(&KeepMajority::default());
-            let names = |joining: super::SharedSettings| match joining.check(&required) {
+            match other.shared(strategy).check(&required) {
                 Admission::Incompatible { names } => {
                     names.iter().map(ToString::to_string).collect::<Vec<_>>()
                 }
                 _ => Vec::new(),
-            };
-            let joining = other.shared(strategy);
-            assert_eq!(
-                names(joining.clone()),
-                names(joining.clone().with_version()),
-                "by text and by value"
-            );
-            names(joining)
+            }
         };
         let mut other = base.clone();
         other.gossip_interval *= 2;

@@ -1,10 +1,9 @@
 //! Configuration compatibility check: [`SharedSettings`] is the wire form of the settings that must
 //! match on all members.
 //!
-//! Nodes of the first version compare a string per setting, so these strings are sent exactly as
-//! the first version formats them. Later versions compare individual values, and only the values
-//! known to both sides, so a version with an additional setting is still compatible. A value's key
-//! consists of the setting's name, a `+`, and the value's name.
+//! Nodes compare individual values, and only the values known to both sides, so a version with an
+//! additional setting is still compatible. A value's key consists of the setting's name, a `+`, and
+//! the value's name.
 
 use std::collections::BTreeMap;
 
@@ -19,14 +18,6 @@ use super::profile::Label;
 pub struct SharedSettings(BTreeMap<Label, Label>);
 
 impl SharedSettings {
-    /// Returns the names of the settings in `other` whose strings are missing from `self` or
-    /// differ.
-    pub fn mismatches<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Label> {
-        let texts = other.0.iter().filter(|(name, _)| !name.as_str().contains(VALUE_SEPARATOR));
-        let differs = |(name, text): &(&Label, &Label)| self.0.get(*name) != Some(*text);
-        texts.filter(differs).map(|(name, _)| name)
-    }
-
     /// Returns the individual values that are present on both sides but differ.
     fn different_values<'a>(&'a self, other: &'a Self) -> Vec<Difference<'a>> {
         let mut differences = Vec::new();
@@ -54,8 +45,7 @@ impl SharedSettings {
 
     /// Describes how these values differ from the `required` values.
     ///
-    /// Returns `None` if no individual values differ. This is always the case for a node of the
-    /// first version, which sends no individual values.
+    /// Returns `None` if no individual values differ.
     pub(super) fn describe_differences(&self, required: &Self) -> Option<String> {
         let mut parts = Vec::new();
         for Difference { key, ours, theirs } in self.different_values(required) {
@@ -72,18 +62,6 @@ impl SharedSettings {
         (!parts.is_empty()).then(|| parts.join("; "))
     }
 
-    /// Adds the marker announcing that the node supports every PDU of this version, if the entry
-    /// limit allows.
-    #[must_use]
-    pub(super) fn with_version(mut self) -> Self {
-        if let (Ok(name), Ok(value), true) =
-            (VERSION_KEY.parse(), "2".parse(), self.0.len() < MAX_SETTINGS)
-        {
-            self.0.insert(name, value);
-        }
-        self
-    }
-
     /// Adds an individual value, if it is a valid label and the entry limit allows.
     pub(super) fn insert(&mut self, key: &str, value: &str) {
         if let (Ok(key), Ok(value), true) =
@@ -93,21 +71,11 @@ impl SharedSettings {
         }
     }
 
-    /// Returns whether the node supports every PDU of this version.
-    #[must_use]
-    pub(super) fn has_version(&self) -> bool {
-        self.0.keys().any(|name| name.as_str() == VERSION_KEY)
-    }
-
     /// Checks the settings of a joining node (`self`) against the settings `required` by the
     /// cluster.
     #[must_use]
     pub fn check(&self, required: &Self) -> Admission {
-        let names = if self.has_version() {
-            self.different_settings(required)
-        } else {
-            self.mismatches(required).cloned().collect()
-        };
+        let names = self.different_settings(required);
         if names.is_empty() { Admission::Granted } else { Admission::Incompatible { names } }
     }
 }
@@ -120,7 +88,7 @@ struct Difference<'a> {
 }
 
 /// Converts a value from its wire form to the configuration syntax. The wire form cannot change,
-/// because the first version depends on the exact spelling.
+/// because nodes compare the exact spelling.
 fn to_config_syntax(value: &Label) -> String {
     let mut text = value.as_str().to_owned();
     for (wire, config) in CONFIG_SYNTAX {
@@ -163,7 +131,7 @@ pub enum Admission {
     Granted,
     /// The node is refused because its settings do not match the cluster's settings.
     Incompatible {
-        /// The settings that are missing or differ.
+        /// The settings that differ.
         names: Vec<Label>,
     },
     /// The node is refused because its incarnation was removed from the cluster.
@@ -188,11 +156,8 @@ const CONFIG_SYNTAX: &[(&str, &str)] = &[
 ];
 /// The maximum number of settings in an `InitJoin`.
 pub(super) const MAX_SETTINGS: usize = 32;
-/// The key in an `InitJoin` that announces which PDUs the node supports. The first version ignores
-/// this key, because the first version checks only the keys that it requires.
-const VERSION_KEY: &str = "version";
 /// The separator between a setting's name and a value's name.
-pub(super) const VALUE_SEPARATOR: char = '+';
+const VALUE_SEPARATOR: char = '+';
 
 #[cfg(test)]
 mod tests {
@@ -207,27 +172,15 @@ mod tests {
     }
 
     #[test]
-    fn only_required_settings_are_compared() {
-        let required = settings(&[("codec", "v1"), ("downing", "majority")]);
-        let compatible = settings(&[("codec", "v1"), ("downing", "majority"), ("own", "x")]);
+    fn only_common_values_are_compared() {
+        let required = settings(&[("a+x", "1"), ("a+y", "2"), ("b+x", "3")]);
+        let compatible = settings(&[("a+x", "1"), ("a+z", "9")]);
         assert_eq!(compatible.check(&required), Admission::Granted);
-        let incompatible = settings(&[("codec", "v2")]);
-        let names = vec![label("codec"), label("downing")];
-        assert_eq!(incompatible.check(&required), Admission::Incompatible { names });
-    }
-
-    #[test]
-    fn newer_versions_compare_only_common_values() {
-        let required = settings(&[("a", "old-text"), ("a+x", "1"), ("a+y", "2"), ("b+x", "3")]);
-        let compatible = settings(&[("a", "new-text"), ("a+x", "1"), ("a+z", "9")]).with_version();
-        assert_eq!(compatible.check(&required), Admission::Granted);
-        let incompatible = settings(&[("a+x", "7"), ("a+y", "7"), ("b+x", "3")]).with_version();
+        let incompatible = settings(&[("a+x", "7"), ("a+y", "7"), ("b+x", "3")]);
         assert_eq!(
             incompatible.check(&required),
             Admission::Incompatible { names: vec![label("a")] }
         );
-        let old = settings(&[("a", "old-text")]);
-        assert_eq!(old.check(&required), Admission::Granted);
     }
 
     #[test]

@@ -47,8 +47,7 @@ pub enum LossPdu {
     },
     /// An operator has declared that no process runs at this address.
     Dismiss(Address),
-    /// The seeds that have left gracefully or were dismissed, in answer to `Request`. A release
-    /// that misses no seeds cannot decode this message, and drops it.
+    /// The seeds that have left gracefully or were dismissed, in answer to `Request`.
     Excused(Vec<Address>),
 }
 

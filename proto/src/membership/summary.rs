@@ -37,8 +37,8 @@ pub enum Stance {
     Ready,
     /// The cluster cannot merge yet, because it has not converged or a member is unreachable.
     Unsettled,
-    /// The cluster never dissolves, because some members do not support merging. The cluster can
-    /// still absorb another cluster.
+    /// The cluster never dissolves, but can absorb another cluster. Only nodes of version 06f4296f
+    /// send this stance, while a member has 32 roles.
     Fixed,
     /// The cluster is configured neither to dissolve nor to absorb another cluster.
     Apart,

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use crate::address::{Address, UniqueAddress};
 use crate::association::AssociationState;
 use crate::backoff::Backoff;
+use crate::diagnostic::Code;
 use crate::membership::explain::{Explanation, JoinProgress};
 use crate::membership::machine::Membership;
 use crate::node::clock::now;
@@ -154,8 +155,8 @@ pub(crate) fn link_error(core: &Core, node: &Address) -> Option<LinkError> {
     refusal.map(|failure| failure.error).or(last_error)
 }
 
-/// Returns whether a certificate, secret or scheme mismatch separates this node from all of its
-/// running seeds.
+/// Returns whether a certificate, secret or scheme mismatch, or an outdated version, separates
+/// this node from all of its running seeds.
 ///
 /// Returns `None` if no seed is known to be running. Silence does not prove that the seeds which
 /// refused this node earlier are gone.
@@ -174,7 +175,10 @@ pub(crate) fn fails_authentication(core: &Core, machine: &Membership) -> Option<
                 // schemes.
                 let is_other_scheme = kind == LinkErrorKind::TlsMismatch
                     && !differs_only_in_scheme(core.address(), &peer.address);
-                (kind.is_authentication() || is_other_scheme).then_some(true)
+                let last_error = view.failure.last_error.as_ref();
+                let is_outdated =
+                    last_error.is_some_and(|error| error.code() == Code::LinkOutdatedPeer);
+                (kind.is_authentication() || is_other_scheme || is_outdated).then_some(true)
             }
         }
     };

@@ -21,14 +21,10 @@ use super::{Decision, DowningStrategy, View, ViewMember, ViewStatus};
 /// never both survive. The side whose leader made the latest changes therefore survives only if the
 /// side also had the majority before those changes.
 ///
-/// The previous membership is unknown if some members run a release without this rule, or in a
-/// manually constructed [`View`]. This side then survives only if it has the majority in the worst
-/// case: the other side sees this side's `Leaving` members as `Exiting`, and its own `Joining` and
-/// `WeaklyUp` members as `Up`. The check is skipped if the cluster's leader, which makes these
-/// changes, is on this side.
-///
-/// If some members run the first release, or in a manually constructed [`View`], the lowest address
-/// breaks ties instead of the oldest member.
+/// The previous membership is unknown in a manually constructed [`View`]. This side then survives
+/// only if it has the majority in the worst case: the other side sees this side's `Leaving` members
+/// as `Exiting`, and its own `Joining` and `WeaklyUp` members as `Up`. In such a view, the lowest
+/// address breaks ties instead of the oldest member.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KeepMajority {
     role: Option<String>,
@@ -84,8 +80,7 @@ impl DowningStrategy for KeepMajority {
         }
         let is_sole_survivor =
             view.is_sole_survivor(self.role.as_deref(), |members| has_majority(view, members));
-        let is_confirmed = is_sole_survivor
-            .unwrap_or_else(|| view.knows_all_changes() || self.has_worst_case_majority(view));
+        let is_confirmed = is_sole_survivor.unwrap_or_else(|| self.has_worst_case_majority(view));
         if is_confirmed { Decision::DownUnreachable } else { Decision::DownAll }
     }
 

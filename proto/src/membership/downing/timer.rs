@@ -483,7 +483,7 @@ impl Downing {
 
     fn verdict_of_live_members(&self, cause: Cause, changes: &ChangeTimes, view: &View) -> Verdict {
         let decision = match cause {
-            Cause::Unstable if view.supports_minimal_downing() => {
+            Cause::Unstable if view.has_marks() => {
                 return self.unstable_verdict(changes, view);
             }
             Cause::Unstable => Decision::DownAll,

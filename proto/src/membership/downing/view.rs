@@ -103,14 +103,12 @@ pub struct View {
     /// The unreachability reports, sorted and deduplicated.
     rows: Vec<Unreachability>,
     seen: BTreeSet<UniqueAddress>,
-    /// The seen marks, or `None` unless all members support minimal downing.
+    /// The seen marks, or `None` in a view that is not built from gossip. Decisions then assume the
+    /// worst case.
     marks: Option<Marks>,
     /// Whether a member of another data centre relays the seen marks to all connected members.
     is_bridged: bool,
     tie_rule: TieRule,
-    /// The members that counted before the latest changes, which some members may have missed. The
-    /// value is `None` unless all members support this rule.
-    agreed: Option<BTreeSet<UniqueAddress>>,
     /// The members that are `Down` on this node, but may still count on members that have missed
     /// the decision.
     unconfirmed: Vec<ViewMember>,
@@ -157,7 +155,6 @@ impl View {
             marks: None,
             is_bridged: false,
             tie_rule: TieRule::LowestAddress,
-            agreed: None,
             unconfirmed: Vec::new(),
             unreachable: BTreeSet::new(),
             indirect: BTreeSet::new(),
@@ -184,16 +181,6 @@ impl View {
         self.members.sort_unstable_by(|one, other| one.address.cmp(&other.address));
     }
 
-    /// Sets the members that all members are known to count, and declares that all members support
-    /// the rule based on this set.
-    ///
-    /// Call this method before `with_marks`, which computes the members to down.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn with_agreed(self, agreed: BTreeSet<UniqueAddress>) -> Self {
-        Self { agreed: Some(agreed), ..self }
-    }
-
     /// Sets whether all connected members communicate with a common member of another data centre.
     /// Call this method before `with_marks`.
     pub(crate) fn with_bridge(mut self, is_bridged: bool) -> Self {
@@ -201,8 +188,7 @@ impl View {
         self
     }
 
-    /// Sets the members that have marked this gossip version as seen, and declares that all members
-    /// support minimal downing.
+    /// Sets the seen marks, which allow minimal downing and let the oldest member break ties.
     #[must_use]
     #[doc(hidden)]
     pub fn with_marks(self, marks: Marks) -> Self {
@@ -210,12 +196,7 @@ impl View {
     }
 
     /// Requires a side to win a tie by both rules: the lowest address and the oldest member.
-    ///
-    /// This is necessary while a member that supports only the older rule is joining or leaving,
-    /// because the other side may have missed the change.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn between_rules(self) -> Self {
+    pub(crate) fn with_strict_ties(self) -> Self {
         Self { tie_rule: TieRule::Both, ..self }
     }
 
@@ -228,8 +209,8 @@ impl View {
         }
         let counted: BTreeSet<_> = members.iter().map(|member| member.address.clone()).collect();
         self.members.retain(|member| !counted.contains(&member.address));
-        if let Some(agreed) = &mut self.agreed {
-            agreed.extend(counted);
+        if let Some(marks) = &mut self.marks {
+            marks.agreed.extend(counted);
         }
         self.add_members(members);
         self.recomputed()
@@ -251,10 +232,9 @@ impl View {
         Self { tie_rule: TieRule::Lease { is_won }, ..self.clone() }
     }
 
-    /// Returns the members that counted before the latest changes, or `None` unless all members
-    /// support this rule.
+    /// Returns the members that counted before the latest changes, or `None` without marks.
     pub(super) fn agreed(&self) -> Option<&BTreeSet<UniqueAddress>> {
-        self.agreed.as_ref()
+        self.marks.as_ref().map(|marks| &marks.agreed)
     }
 
     /// Returns whether a member that reports other members has itself become unreachable since
@@ -285,7 +265,13 @@ impl View {
             member.is_some_and(|member| self.is_reachable(&member.address))
         };
         let lowest = || is_reachable(members.first());
-        let oldest = || is_reachable(members.iter().min_by_key(|member| table::age(member)));
+        // An `Exiting` member keeps its age, because the other side may still count the member.
+        let oldest = || {
+            let oldest = members.iter().min_by_key(|member| {
+                (member.status.is_arriving(), member.up_number, &member.address)
+            });
+            is_reachable(oldest)
+        };
         match self.tie_rule {
             TieRule::LowestAddress => lowest(),
             TieRule::Both => lowest() && oldest(),
@@ -304,14 +290,17 @@ impl View {
         let observer =
             reachable.get(&self.local).or(reachable.first()).unwrap_or(&self.local).clone();
         let row = |subject| Unreachability { observer: observer.clone(), subject };
-        let marks = self.marks.as_ref().map(|_| Marks { marked: reachable.clone(), monitored: 0 });
+        let marks = self.agreed().map(|agreed| Marks {
+            marked: reachable.clone(),
+            agreed: agreed.clone(),
+            monitored: 0,
+        });
         let rows = unreachable.into_iter().map(row).collect();
         Self { rows, marks, seen: reachable, ..self.clone() }.recomputed()
     }
 
-    /// Returns whether all members support minimal downing, which downs the fewest members in a
-    /// partial partition.
-    pub(super) fn supports_minimal_downing(&self) -> bool {
+    /// Returns whether the view has seen marks.
+    pub(super) fn has_marks(&self) -> bool {
         self.marks.is_some()
     }
 
@@ -322,41 +311,25 @@ impl View {
 
     /// Returns whether this side is certain to be the only survivor, given that it wins among the
     /// currently counted members. `wins` evaluates whether this side wins among a set of members.
-    /// Returns `None` unless all members support this rule.
+    /// Returns `None` if the view has no marks.
     ///
     /// Only the leader moves members to `Up` or `Exiting`. The leader waits until all members have
     /// seen its previous changes, and makes no changes while a member is unreachable. The other
     /// side can therefore have missed only the latest changes, so this side must also win without
-    /// those changes. The check is unnecessary if the leader that made the changes is on the other
-    /// side.
+    /// those changes. The check is skipped if the leader that made the changes is unreachable,
+    /// because the leader's side makes the check. Two sides that have both lost the leader may
+    /// therefore both survive, if the changes have reached only one of them.
     pub(super) fn is_sole_survivor(
         &self,
         role: Option<&str>,
         wins: impl Fn(&[&ViewMember]) -> bool,
     ) -> Option<bool> {
-        let agreed = self.agreed.as_ref()?;
+        let agreed = self.agreed()?;
         let before = || self.members.iter().filter(|member| agreed.contains(&member.address));
         let is_leader_unreachable =
             before().next().is_some_and(|leader| !self.is_reachable(&leader.address));
         let before: Vec<_> = before().filter(|member| member.has_role(role)).collect();
         Some(is_leader_unreachable || before.is_empty() || wins(&before))
-    }
-
-    /// Returns whether this side is certain to know of every member that has become `Up` or
-    /// `Exiting`.
-    ///
-    /// Only the leader makes these changes, and only while all members are reachable. The leader is
-    /// the `Up` or `Leaving` member with the lowest address, so this side knows all changes if that
-    /// member is on this side. A member that started leaving before it became `Up` is the leader
-    /// only if all members know that it is leaving.
-    pub(super) fn knows_all_changes(&self) -> bool {
-        let is_up = |member: &&ViewMember| member.status.is_counted();
-        let was_up = |member: &&ViewMember| is_up(member) && member.up_number != u64::MAX;
-        let leaders = [self.members.iter().find(is_up), self.members.iter().find(was_up)];
-        let is_reachable = |leader: Option<&ViewMember>| {
-            leader.is_some_and(|leader| self.is_reachable(&leader.address))
-        };
-        self.supports_minimal_downing() && leaders.into_iter().all(is_reachable)
     }
 
     /// Returns the members that a decision concerns: the unreachable members, except that a lone
@@ -400,8 +373,7 @@ impl View {
         let with_role = self.members.iter().filter(move |member| member.has_role(role));
         // A member that started leaving before it became `Up` may still be `Joining` on other
         // nodes.
-        let has_been_up =
-            |member: &ViewMember| self.agreed.is_none() || member.up_number != u64::MAX;
+        let has_been_up = |member: &ViewMember| !self.has_marks() || member.up_number != u64::MAX;
         with_role.filter(move |member| member.status.is_counted() && has_been_up(member))
     }
 

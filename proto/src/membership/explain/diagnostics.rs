@@ -8,7 +8,6 @@ use super::{
     WaitReason, Waiting, list,
 };
 use crate::address::{Address, UniqueAddress};
-use crate::compat::phrase;
 use crate::diagnostic::{Code, Diagnostic, Subject, SubjectKind, deduplicate, lines};
 use crate::link_error::{LinkError, LinkErrorKind};
 use crate::membership::event::JoinRefusal;
@@ -259,7 +258,7 @@ impl Island {
         let is_kept_apart = self.outlook == IslandOutlook::KeptApart;
         let code = if is_kept_apart { Code::ClusterKeptApart } else { Code::ClusterSeparate };
         let message =
-            format!("{}, {}: {}", phrase::OTHER_CLUSTER, self.cluster, self.describe_outlook());
+            format!("belongs to another cluster, {}: {}", self.cluster, self.describe_outlook());
         Diagnostic::new(code, self.member.address(), message)
     }
 

@@ -27,7 +27,6 @@ use crate::address::{Address, UniqueAddress};
 use crate::membership::cluster_id::ClusterId;
 use crate::membership::exchange::{Status, Version};
 use crate::membership::gossip::Gossip;
-use crate::membership::member::Member;
 use crate::membership::pdu::{Admission, Beat, MIN_CHALLENGE, MembershipPdu};
 use crate::membership::refusals::RefusedPdu;
 use crate::membership::summary::ClusterSummary;
@@ -117,16 +116,6 @@ impl Membership {
         }
     }
 
-    /// Downs any clients that were admitted by an older member, which does not refuse clients.
-    pub(super) fn remove_clients(&mut self) {
-        let is_client =
-            |member: &&Member| member.node().address().is_nowhere() && !member.status().is_ending();
-        let clients = self.gossip.members().filter(is_client).map(Member::node);
-        for client in clients.cloned().collect::<Vec<_>>() {
-            self.down_terminated(&client);
-        }
-    }
-
     /// Returns whether `node` is a member of `cluster`, according to the local state or to a recent
     /// proof.
     fn is_member_of(&self, now: Instant, node: &UniqueAddress, cluster: ClusterId) -> bool {
@@ -177,8 +166,7 @@ impl Membership {
     /// Downs this speaker if its cluster is to merge into a cluster that has removed this node, so
     /// that another member becomes the speaker. Returns whether the node was downed.
     ///
-    /// Members running the previous version do not answer challenges from nodes that they have
-    /// removed.
+    /// The other cluster quarantines the nodes that it has removed, so this node cannot negotiate.
     fn step_down_as_speaker(&mut self, pdu: &MembershipPdu) -> bool {
         let is_removed =
             matches!(pdu, MembershipPdu::InitJoinAck { admission: Admission::WasRemoved, .. });

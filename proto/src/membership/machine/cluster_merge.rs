@@ -126,25 +126,22 @@ impl Membership {
         let missing = self.perspective().unreachable();
         let has_unreachable_member =
             view.neighbours().any(|member| missing.contains(member.node()));
-        let supports_merge = |member: &Member| member.profile().supports_v2();
         let stance = if self.keeps_apart() {
             Stance::Apart
         } else if has_unreachable_member || !view.is_converged() || self.may_be_removed() {
             // Only the local data centre is checked. Another data centre may be unreachable for a
             // long time, and each data centre converges independently.
             Stance::Unsettled
-        } else if self.gossip.members().all(supports_merge) {
-            Stance::Ready
         } else {
-            Stance::Fixed
+            Stance::Ready
         };
         let size = u32::try_from(up().count()).unwrap_or(u32::MAX);
         Some(ClusterSummary { cluster, speaker, size, contacts: contacts.collect(), stance })
     }
 
     /// Sends a placeholder summary to a member of another cluster if this cluster currently has no
-    /// speaker. Without a summary, the receiver would take this cluster for a legacy cluster and
-    /// dissolve its own.
+    /// speaker. A node of version 06f4296f dissolves its own cluster after several replies without
+    /// a summary.
     pub(super) fn send_placeholder_summary(&mut self, to: &UniqueAddress) {
         if let (Some(cluster), None) = (self.cluster, self.summary()) {
             let speaker = self.own.clone();
@@ -197,13 +194,12 @@ impl Membership {
     }
 
     /// Forwards the summary of a cluster that cannot merge yet to a few members. This node may be
-    /// gone by the time of the merge, and members running earlier versions probe no other contacts.
+    /// gone by the time of the merge.
     fn forward_summary(&mut self, other: &ClusterSummary) {
         let mut recipients = Vec::new();
         for member in self.gossip.members() {
             let node = member.node();
-            let supports_merge = member.profile().supports_v2();
-            if supports_merge && *node != self.own && recipients.len() < MAX_CONTACTS {
+            if *node != self.own && recipients.len() < MAX_CONTACTS {
                 recipients.push(node.clone());
             }
         }
@@ -300,37 +296,13 @@ impl Membership {
         for member in self.gossip.members() {
             size += usize::from(member.status().takes_part());
         }
-        let detail = match into.stance {
-            Stance::Fixed => ", which has a member running the first protocol version".to_owned(),
-            _ => format!(" ({} up)", into.size),
-        };
         self.decision_log = Some(format!(
-            "this node's cluster ({size} up) is merging into the cluster of {}{detail}",
-            into.speaker.address()
+            "this node's cluster ({size} up) is merging into the cluster of {} ({} up)",
+            into.speaker.address(),
+            into.size
         ));
         self.merge_target = Some(into);
         self.stop(now, StopCause::Merged);
-    }
-
-    /// Handles an offer of admission from a member of another cluster.
-    ///
-    /// Only legacy members send no summary with the offer, but a summary can also be lost. The
-    /// cluster is therefore treated as legacy only after several replies without a summary.
-    pub(super) fn process_foreign_ack(
-        &mut self,
-        now: Instant,
-        from: &UniqueAddress,
-        cluster: ClusterId,
-    ) {
-        match self.record_reply_without_summary(cluster) {
-            None => return,
-            Some(..LEGACY_REPLY_THRESHOLD) => return self.probe(from.address().clone()),
-            Some(_) => {}
-        }
-        let contacts = vec![from.address().clone()];
-        let speaker = from.clone();
-        let summary = ClusterSummary { cluster, speaker, size: 1, contacts, stance: Stance::Fixed };
-        self.process_summary(now, from, summary);
     }
 
     pub(super) fn send_summary(&mut self, to: &UniqueAddress, summary: ClusterSummary) {
@@ -461,9 +433,6 @@ impl Membership {
     }
 }
 
-/// The number of replies without a summary after which a cluster is treated as a legacy cluster,
-/// into which all other clusters dissolve. Each reply takes a round trip.
-const LEGACY_REPLY_THRESHOLD: u8 = 4;
 /// The delay after which a node rejoins in order to connect twins that cannot communicate.
 const TWIN_REJOIN_DELAY: Duration = Duration::from_secs(4);
 /// The delay used instead of `TWIN_REJOIN_DELAY` while the other side may be the smaller side.

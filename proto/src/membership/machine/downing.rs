@@ -17,22 +17,12 @@ use crate::membership::send_queue::PendingSend;
 
 impl Membership {
     /// Downs the member at an address, which may be this node. A member that is already `Down`
-    /// stays `Down`.
+    /// stays `Down`. Returns one warning for each consequence in case the member is still running.
     ///
     /// # Errors
     /// Returns [`RequestError`] if this node is not a member, if no member has the address, or if
     /// the member has already left.
-    pub fn handle_down(&mut self, now: Instant, node: &Address) -> Result<(), RequestError> {
-        self.handle_down_with_warnings(now, node).map(drop)
-    }
-
-    /// Downs a member like [`handle_down`](Self::handle_down), and returns one warning for each
-    /// consequence in case the member is still running.
-    ///
-    /// # Errors
-    /// Returns [`RequestError`] if this node is not a member, if no member has the address, or if
-    /// the member has already left.
-    pub fn handle_down_with_warnings(
+    pub fn handle_down(
         &mut self,
         now: Instant,
         node: &Address,
@@ -232,24 +222,16 @@ impl Membership {
         let seen = self.gossip.seen().chain(responsive).chain([&self.own]).cloned().collect();
         let base_view = View::new(self.own.clone(), leader, members, rows, seen);
         let base_view = base_view.with_unconfirmed(self.unconfirmed());
-        // Legacy nodes decide by older rules, so all members use the older rules while a legacy
-        // node is present.
-        let is_legacy = |member: &&Member| !member.profile().supports_v2();
-        let mut legacy = view.neighbours().filter(is_legacy).map(view_member).peekable();
-        if legacy.peek().is_some() {
-            let is_counted = legacy.any(|member| member.status.is_counted());
-            return if is_counted { base_view } else { base_view.between_rules() };
+        if view.neighbours().any(|member| member.profile().is_overfull()) {
+            // Beside such a member, nodes of version 06f4296f may break a tie by address, and
+            // ignore the marks. This side must then survive only if it wins by their rules too.
+            return base_view.with_strict_ties();
         }
-        let marked = self.gossip.seen().cloned().collect();
-        let monitored = self.settings.heartbeat.monitored.get();
-        let supports_agreed_votes =
-            view.neighbours().all(|member| member.profile().supports_agreed_votes());
-        let base_view = if supports_agreed_votes {
-            base_view.with_agreed(self.agreed_votes())
-        } else {
-            base_view
-        };
-        base_view.with_bridge(self.has_bridge()).with_marks(Marks { marked, monitored })
+        base_view.with_bridge(self.has_bridge()).with_marks(Marks {
+            marked: self.gossip.seen().cloned().collect(),
+            agreed: self.agreed_votes(),
+            monitored: self.settings.heartbeat.monitored.get(),
+        })
     }
 
     /// Updates the member list known to all members, and the set of members that have finished

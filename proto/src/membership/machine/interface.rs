@@ -73,7 +73,7 @@ impl fmt::Display for Phase {
 #[non_exhaustive]
 pub enum JoinError {
     /// The node is already joining through the same seeds. The earlier request continues.
-    #[error("this node is joining {}", crate::compat::phrase::REPEATED_JOIN)]
+    #[error("this node is joining {}", crate::phrase::REPEATED_JOIN)]
     AlreadyJoining,
     /// The node is already a member, and so are the given seeds. No action is needed.
     #[error("this node is already a member")]

@@ -136,14 +136,12 @@ impl Membership {
                 is_compatible,
                 settings.describe_differences(&self.shared_settings),
             );
-            if let Some(summary) =
-                self.known_summary(now).filter(|_| is_compatible && settings.has_version())
-            {
+            if let Some(summary) = self.known_summary(now).filter(|_| is_compatible) {
                 self.send_summary(from, summary);
             }
         }
         match self.former_cluster(now) {
-            Some(cluster) if peer_cluster.is_none() && settings.has_version() => {
+            Some(cluster) if peer_cluster.is_none() => {
                 let own = self.own.clone();
                 let cluster = if is_compatible {
                     self.former_cluster_id_for(now, from, cluster)
@@ -151,11 +149,6 @@ impl Membership {
                     ClusterId::EXCLUDES_ASKER
                 };
                 self.send(from, MembershipPdu::Returning { from: own, cluster });
-            }
-            // A legacy first seed must not take the reply as evidence that no cluster exists, so
-            // reply `Full`.
-            Some(cluster) if peer_cluster.is_none() => {
-                self.send_ack(now, from, cluster, Admission::Full);
             }
             _ => self.send_nack(from),
         }
@@ -199,10 +192,7 @@ impl Membership {
                 self.record_other_cluster(now, peer_cluster, from);
                 let admission = settings.check(&self.shared_settings);
                 self.record_differing_settings(peer_cluster, &admission);
-                if settings.has_version()
-                    && admission == Admission::Granted
-                    && self.admits_members()
-                {
+                if admission == Admission::Granted && self.admits_members() {
                     self.send_placeholder_summary(from);
                 }
             }
@@ -222,8 +212,7 @@ impl Membership {
         // Withhold the summary from a node with incompatible settings. The node may be in another
         // cluster by the time the reply arrives, and clusters may merge only if their settings
         // match.
-        let is_compatible =
-            settings.has_version() && settings.check(&self.shared_settings) == Admission::Granted;
+        let is_compatible = settings.check(&self.shared_settings) == Admission::Granted;
         if let Some(summary) = self.summary().filter(|_| is_compatible) {
             self.send_summary(from, summary);
         }
@@ -332,8 +321,8 @@ impl Membership {
             self.record_other_cluster(now, cluster, from);
             self.record_differing_settings(cluster, admission);
             match admission {
-                Admission::Granted => self.process_foreign_ack(now, from, cluster),
-                Admission::Incompatible { .. } => {}
+                // A summary accompanies `Granted`. If it was lost, the next probe round asks again.
+                Admission::Granted | Admission::Incompatible { .. } => {}
                 _ if self.try_notify(now, from) => self.probe(from.address().clone()),
                 _ => {}
             }
@@ -448,7 +437,7 @@ impl Membership {
 
     fn send_init_join(&mut self, seed: Address, cluster: Option<ClusterId>) {
         let from = self.own.clone();
-        let settings = self.shared_settings.clone().with_version();
+        let settings = self.shared_settings.clone();
         self.send_queue
             .push(PendingSend::Pdu(seed, MembershipPdu::InitJoin { from, cluster, settings }));
     }

@@ -277,11 +277,11 @@ impl Membership {
     /// # Errors
     /// Returns [`ClusterSettingsError`] if a setting is out of range.
     pub fn new(setup: Setup) -> Result<Self, ClusterSettingsError> {
-        let Setup { own, profile, settings, strategy, seed, started } = setup;
+        let Setup { own, mut profile, settings, strategy, seed, started } = setup;
         settings.check()?;
         let heartbeat = settings.heartbeat.clone();
         let detector = settings.detector.detector(heartbeat.interval);
-        let mut profile = profile.with_capabilities();
+        profile.add_protocol_roles();
         if settings.islands == super::settings::Islands::KeepApart {
             profile.add_keep_apart_role();
         }
@@ -588,7 +588,6 @@ impl Membership {
         self.is_changed |= !self.reported.silent_members.is_empty();
         while std::mem::take(&mut self.is_changed) {
             self.snapshot = OnceLock::new();
-            self.remove_clients();
             self.record_removals(now);
             self.update_agreed_members();
             self.prune_possibly_running();

@@ -23,10 +23,8 @@ pub(super) struct OtherCluster {
     /// The members heard from earlier, with the times. Without a summary, no other members are
     /// known.
     earlier_members: Vec<(Address, Instant)>,
-    /// The cluster's summary. Legacy members do not send a summary.
+    /// The cluster's summary, once a member has sent one.
     summary: Option<ClusterSummary>,
-    /// The number of replies received without a summary.
-    replies_without_summary: u8,
     /// The names of the settings that differ from the local settings.
     differing_settings: Vec<Label>,
     /// Whether the cluster is known only through a discovery heartbeat to a peer that exchanges
@@ -78,7 +76,6 @@ impl Membership {
                 member: member.clone(),
                 earlier_members: Vec::new(),
                 summary: None,
-                replies_without_summary: 0,
                 differing_settings: Vec::new(),
                 is_known_by_traffic_only: false,
                 is_kept_apart,
@@ -161,14 +158,6 @@ impl Membership {
         {
             entry.differing_settings.clone_from(names);
         }
-    }
-
-    /// Counts a reply from a cluster that has sent no summary, and returns the total. Returns
-    /// `None` if the cluster is unknown or has sent a summary.
-    pub(super) fn record_reply_without_summary(&mut self, cluster: ClusterId) -> Option<u8> {
-        let entry = self.islands.get_mut(&cluster).filter(|entry| entry.summary.is_none())?;
-        entry.replies_without_summary = entry.replies_without_summary.saturating_add(1);
-        Some(entry.replies_without_summary)
     }
 
     /// Returns whether this node has recently heard from another cluster.
@@ -334,10 +323,9 @@ impl OtherCluster {
         if self.is_known_by_traffic_only {
             return IslandOutlook::Unsought;
         }
-        let other_stance = self.summary.as_ref().map_or(Stance::Fixed, |summary| summary.stance);
+        let other_stance = self.summary.as_ref().map_or(Stance::Ready, |summary| summary.stance);
         match (local.map(|summary| summary.stance), other_stance) {
             (Some(Stance::Apart), _) | (_, Stance::Apart) => IslandOutlook::KeptApart,
-            (Some(Stance::Fixed), Stance::Fixed) => IslandOutlook::FirstVersion,
             (None | Some(Stance::Unsettled), _) => IslandOutlook::Unsettled,
             (_, Stance::Unsettled) => IslandOutlook::OtherUnsettled,
             (Some(Stance::Ready | Stance::Fixed), Stance::Ready | Stance::Fixed) => {

@@ -304,7 +304,7 @@ impl Membership {
     /// so that two equal sides cannot both survive, whichever rule the members used.
     pub(super) fn all_reachable_view(&self, members: Vec<ViewMember>) -> View {
         let own = self.own.clone();
-        View::new(own.clone(), Some(own), members, [], BTreeSet::new()).between_rules()
+        View::new(own.clone(), Some(own), members, [], BTreeSet::new()).with_strict_ties()
     }
 
     /// Starts looking for a cluster, using the available knowledge of the former cluster.

@@ -5,7 +5,6 @@ use std::time::Instant;
 
 use super::{Membership, Phase};
 use crate::address::UniqueAddress;
-use crate::compat::phrase;
 use crate::diagnostic::{Code, Diagnostic, Subject};
 use crate::membership::convergence::Perspective;
 use crate::membership::downing::Cause;
@@ -46,11 +45,8 @@ impl Membership {
         );
         reported.extend(self.fragility_diagnostic(now, &view));
         if self.is_member() && self.may_be_removed() {
-            let message = format!(
-                "the process was paused, and {}; it admits no new members until half of the \
-                 members that it monitors have answered",
-                phrase::MAY_BE_REMOVED
-            );
+            let message = "the process was paused, and may have been removed meanwhile; it admits \
+                 no new members until half of the members that it monitors have answered";
             reported.push(Diagnostic::new(Code::NodePaused, self_address, message));
         }
         let is_handing_off =

@@ -108,8 +108,7 @@ impl Membership {
         let mut members = self.gossip.members();
         match members.find(|member| !member.profile().supports_succession()) {
             Some(member) => Some(format!(
-                "{} runs an older release, has `failover.enabled` turned off, or does not use \
-                 `KeepMajority`",
+                "{} has `failover.enabled` turned off, or does not use `KeepMajority`",
                 member.node().address()
             )),
             None => self.has_other_centres().then(|| "it spans several data centres".to_owned()),

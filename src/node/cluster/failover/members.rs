@@ -96,8 +96,7 @@ pub(super) fn may_get_roster(membership: &Membership) -> bool {
 fn obstacle(state: &ClusterState) -> Option<String> {
     if let Some(member) = alive(state).find(|member| !member.profile().supports_failover()) {
         return Some(format!(
-            "{} runs an older release, has `failover.enabled` turned off, or does not use \
-             `KeepMajority`",
+            "{} has `failover.enabled` turned off, or does not use `KeepMajority`",
             member.node().address()
         ));
     }

@@ -5,7 +5,6 @@ use std::time::Instant;
 
 use super::Gossiper;
 use crate::address::Address;
-use crate::compat::phrase;
 use crate::diagnostic::{Code, Diagnostic, deduplicate};
 use crate::logging::print_without_subscriber;
 use crate::membership::explain::{Explanation, JoinProgress, SilentSeed};
@@ -40,7 +39,7 @@ impl Gossiper {
         }
         let unauthenticated = self.machine.waits_for_proof().then_some(UNAUTHENTICATED);
         for reason in blocked.as_deref().into_iter().chain(unauthenticated) {
-            let message = format!("the node {}: {reason}", phrase::FORMS_NO_CLUSTER);
+            let message = format!("the node forms no cluster: {reason}");
             explanation.report(Diagnostic::new(
                 Code::ClusterFormationBlocked,
                 core.address(),
@@ -197,4 +196,4 @@ fn print_waiting_to_join(cause: &str) {
 /// The message for a first seed that forms no cluster because authentication with the other seeds
 /// fails.
 const UNAUTHENTICATED: &str = "its seeds may already be in a cluster; fix the certificates, \
-     secrets or schemes, or tell the node to `join` with its own address";
+     secrets, schemes or versions, or tell the node to `join` with its own address";

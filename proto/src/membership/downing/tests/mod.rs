@@ -37,12 +37,17 @@ pub(super) fn view(sides: &str, rows: &str) -> View {
     view_of(sides, rows, None)
 }
 
-/// Returns a view in which all members support minimal downing, and the members to the left of `|`
-/// have marked the current gossip as seen.
+/// Returns a view in which the members to the left of `|` have marked the current gossip as seen.
 pub(super) fn shared_view(sides: &str, rows: &str) -> View {
     let here = sides.split('|').next().unwrap_or_default();
     let marked = here.split_whitespace().map(|text| member(text).address).collect();
-    view(sides, rows).with_marks(Marks { marked, monitored: 9 })
+    marked_by(view(sides, rows), marked)
+}
+
+/// Adds seen marks to a view whose counted members have not changed recently.
+pub(super) fn marked_by(view: View, marked: BTreeSet<UniqueAddress>) -> View {
+    let agreed = view.counted(None).map(|member| member.address.clone()).collect();
+    view.with_marks(Marks { marked, agreed, monitored: 9 })
 }
 
 fn view_of(sides: &str, rows: &str, leader: Option<UniqueAddress>) -> View {

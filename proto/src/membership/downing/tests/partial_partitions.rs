@@ -11,7 +11,7 @@ use super::super::{
     Alone, DowningStrategy, KeepMajority, KeepOldest, Marks, StaticQuorum, Unreachability, View,
     ViewMember, ViewStatus,
 };
-use super::{DecisionCase, address, names, rows_between, shared_view};
+use super::{DecisionCase, address, marked_by, names, rows_between, shared_view};
 
 #[test]
 fn fewest_members_are_downed_to_restore_full_connectivity() {
@@ -75,7 +75,7 @@ fn both_ends_are_downed_without_shared_table() {
     let decide_with_marks = |marked: &str| {
         let marked = marked.split(' ').map(address).collect();
         let view = super::view("a b c d e", "b>c c>b");
-        let view = view.with_marks(Marks { marked, monitored: 9 });
+        let view = marked_by(view, marked);
         let nodes = DownIndirectlyConnected.nodes(&KeepMajority::new(), &view);
         (view.awaits_marks(), names(nodes))
     };
@@ -92,14 +92,33 @@ fn joining_member_with_lowest_address_does_not_down_winning_side() {
         // The leader has promoted a to `Up`, and the other side has missed the change.
         ("b c | d a#200", "", DownUnreachable, "ad"),
         // The leader is on the other side, and may have promoted a before the partition.
-        ("c d | b a:joining", "", DownAll, "abdc"),
+        ("c d | b a:joining", "", DownUnreachable, "ab"),
     ];
     assert_shared(&KeepMajority::new(), &table);
 }
 
 #[test]
-fn tie_requires_both_rules_while_older_release_joins_or_leaves() {
-    let decide = |sides| KeepMajority::new().decide(&super::view(sides, "").between_rules());
+fn side_of_leader_must_also_win_without_its_latest_change() {
+    let marked = ["a", "b"].map(address).into();
+    let agreed = ["b", "c", "d"].map(address).into();
+    let view = super::view("b a#200 | c d", "").with_marks(Marks { marked, agreed, monitored: 9 });
+    assert_eq!(KeepMajority::new().decide(&view), DownAll);
+}
+
+#[test]
+fn oldest_member_that_missed_its_exit_still_wins_tie() {
+    let strategy = KeepMajority::new();
+    assert_eq!(strategy.decide(&shared_view("d:leaving#0 c | a b", "")), DownUnreachable);
+    let marked = ["a", "b"].map(address).into();
+    let agreed = ["a", "b", "c", "d"].map(address).into();
+    let marks = Marks { marked, agreed, monitored: 9 };
+    let view = super::view("a b | c d:exiting#0", "").with_marks(marks);
+    assert_eq!(strategy.decide(&view), DownAll);
+}
+
+#[test]
+fn strict_tie_requires_lowest_address_and_oldest_member() {
+    let decide = |sides| KeepMajority::new().decide(&super::view(sides, "").with_strict_ties());
     assert_eq!(decide("a#1 b | c#2 d"), DownUnreachable);
     assert_eq!(decide("a#2 b | c#1 d"), DownReachable);
     assert_eq!(decide("c#1 d | a#2 b"), DownReachable);
@@ -125,8 +144,7 @@ proptest! {
         let downed_by = |local: &ViewMember| {
             let view =
                 View::new(local.address.clone(), None, members.clone(), rows.clone(), all.clone());
-            let marks = Marks { marked: all.clone(), monitored: 9 };
-            view.with_marks(marks).indirectly_connected().clone()
+            marked_by(view, all.clone()).indirectly_connected().clone()
         };
         let outcomes: BTreeSet<_> = members.iter().map(downed_by).collect();
         assert_eq!(outcomes.len(), 1, "the nodes disagree");
@@ -161,6 +179,11 @@ proptest! {
             statuses.enumerate().map(with_age).collect()
         };
         let leader = known(false).iter().position(|member| member.status.is_counted());
+        // `View::is_sole_survivor` does not cover a change that has reached only one of two sides
+        // without the leader.
+        let is_leader_elsewhere = leader.is_some_and(|leader| members[leader].0 == 2);
+        let [first, second] = has_seen_change;
+        let has_seen_change = [first, if is_leader_elsewhere { first } else { second }];
         for strategy in strategies().into_iter().take(3) {
             let survives = |side: usize| {
                 let leads = leader.is_some_and(|leader| members[leader].0 == side);
@@ -174,7 +197,9 @@ proptest! {
                     return false;
                 };
                 let seen: BTreeSet<_> = here.iter().map(|member| member.address.clone()).collect();
-                let marks = Marks { marked: seen.clone(), monitored: 9 };
+                let counted = known(false).into_iter().filter(|member| member.status.is_counted());
+                let agreed = counted.map(|member| member.address).collect();
+                let marks = Marks { marked: seen.clone(), agreed, monitored: 9 };
                 let mut rows = rows_between(&here, &there);
                 if has_relayed_reports {
                     // These reports were relayed by a member that has since failed.

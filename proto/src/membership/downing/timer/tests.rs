@@ -1,5 +1,5 @@
-use super::super::tests::{address, names, shared_view, view, view_led_by};
-use super::super::{DowningStrategy, KeepMajority, Marks};
+use super::super::tests::{address, marked_by, names, shared_view, view, view_led_by};
+use super::super::{DowningStrategy, KeepMajority};
 use super::*;
 
 #[test]
@@ -193,7 +193,7 @@ fn missing_seen_mark_delays_decision_until_timeout() {
     let rows = "b>c c>b";
     let mut fixture = Fixture::new(members);
     let marked = ["a", "b", "c", "d"].map(address).into();
-    let missing = view(members, rows).with_marks(Marks { marked, monitored: 9 });
+    let missing = marked_by(view(members, rows), marked);
     fixture.machine.handle_view(fixture.start, missing.clone());
     assert_eq!(fixture.poll_at(29_999), None);
     let both = (Decision::DownIndirectlyConnected, Cause::Stable, "bc".to_owned());
@@ -212,7 +212,7 @@ fn decision_awaits_mark_of_member_reported_by_single_observer() {
     let rows = "a>c";
     let mut fixture = Fixture::new(members);
     let marked = ["a", "b"].map(address).into();
-    let missing = view(members, rows).with_marks(Marks { marked, monitored: 9 });
+    let missing = marked_by(view(members, rows), marked);
     fixture.machine.handle_view(fixture.start, missing);
     assert_eq!(fixture.poll_at(20_000), None);
     fixture.machine.handle_view(fixture.start + WAIT, shared_view(members, rows));

@@ -7,11 +7,13 @@ use super::{Unreachability, View, ViewMember, ViewStatus};
 use crate::address::UniqueAddress;
 use crate::membership::downing::vertex_cover;
 
-/// The additional input of a view in which all members support minimal downing.
+/// What the members of a running cluster are known to have seen.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Marks {
     /// The members that have marked the current gossip version as seen.
     pub marked: BTreeSet<UniqueAddress>,
+    /// The members that counted before the latest changes, which some members may have missed.
+    pub agreed: BTreeSet<UniqueAddress>,
     /// The number of members that each member monitors.
     pub monitored: usize,
 }
@@ -19,8 +21,8 @@ pub struct Marks {
 /// Whether the connected members share the same reachability table.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) enum Table<'a> {
-    /// Each member decides from its own table. Either a member does not support minimal downing, or
-    /// some members cannot learn that the other members have the table.
+    /// Each member decides from its own table. Either the view has no marks, or some members cannot
+    /// learn that the other members have the table.
     #[default]
     Local,
     /// A seen mark may still arrive. `is_reported` is true if a missing mark belongs to a member
@@ -93,13 +95,11 @@ impl View {
         let ends = table.broken_links.iter().flat_map(|(a, b)| [*a, *b]);
         let exiting = ends.filter(|node| is_exiting(node));
 
-        // If all members support this rule, a `Leaving` member never survives in place of a member
-        // that stays.
-        let leaves =
-            |member: &ViewMember| self.agreed.is_some() && member.status == ViewStatus::Leaving;
+        // A `Leaving` member never survives in place of a member that stays.
+        let leaves = |member: &ViewMember| member.status == ViewStatus::Leaving;
         let rank = |member| (leaves(member), age(member));
         let staying = self.members.iter().filter(|member| member.status != ViewStatus::Exiting);
-        // Of two members with the same rank, the later member comes first, as in older releases.
+        // Of two members with the same rank, the later member comes first on every node.
         let mut order: Vec<&ViewMember> = staying.rev().collect();
         order.sort_by_key(|member| rank(*member));
         let mut indices = HashMap::new();

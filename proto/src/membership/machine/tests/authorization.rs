@@ -4,7 +4,6 @@ use super::unique;
 use super::{MembershipPdu, Phase, Profile, RefusedPdu, Simulation, Uid, UniqueAddress};
 use crate::membership::cluster_id::ClusterId;
 use crate::membership::exchange::{Status, Version};
-use crate::membership::member::Member;
 use crate::membership::pdu::Admission;
 use crate::membership::summary::{ClusterSummary, Stance};
 
@@ -30,25 +29,16 @@ fn responses_to(sim: &mut Simulation, to: u16, pdu: MembershipPdu) -> Vec<(u16, 
 }
 
 #[test]
-fn cluster_with_lost_summary_is_not_mistaken_for_legacy() {
-    for is_legacy in [false, true] {
-        let mut sim = Simulation::formed(&[1, 2]);
-        let from = unique(9);
-        let cluster = ClusterId::new(5);
-        let admission = Admission::Granted;
-        let ack = MembershipPdu::InitJoinAck { from: from.clone(), cluster, admission };
-        let sent = sim.inject(1, &ack);
-        assert!(matches!(&sent[..], [MembershipPdu::InitJoin { .. }]), "{sent:?}");
-        if !is_legacy {
-            let summary = ClusterSummary { size: 1, stance: Stance::Ready, ..summary(5, &from) };
-            sim.inject(1, &MembershipPdu::Card { from, card: summary });
-        }
-        for _ in 0..3 {
-            assert_eq!(sim.phase(1), Phase::Member);
-            sim.inject(1, &ack);
-        }
-        assert_eq!(sim.phase(1) == Phase::Member, !is_legacy);
+fn cluster_does_not_dissolve_without_summary_of_other_cluster() {
+    let mut sim = Simulation::formed(&[1, 2]);
+    let cluster = ClusterId::new(5);
+    let ack =
+        MembershipPdu::InitJoinAck { from: unique(9), cluster, admission: Admission::Granted };
+    for _ in 0..8 {
+        sim.inject(1, &ack);
     }
+    assert_eq!(sim.phase(1), Phase::Member);
+    assert_eq!(sim.nodes[&1].explain(sim.now).islands.len(), 1);
 }
 
 #[test]
@@ -118,7 +108,7 @@ fn join_requires_prior_admission_offer() {
     let join = MembershipPdu::Join { from, cluster, profile: Profile::default() };
     let denied = responses_to(&mut sim, 1, join.clone());
     assert!(matches!(&denied[..], [(9, MembershipPdu::InitJoinNack { .. })]), "{denied:?}");
-    let settings = sim.nodes[&1].shared_settings.clone().with_version();
+    let settings = sim.nodes[&1].shared_settings.clone();
     sim.inject(1, &MembershipPdu::InitJoin { from: unique(9), cluster: None, settings });
     let welcome = responses_to(&mut sim, 1, join);
     assert!(welcome.iter().any(|(_, pdu)| matches!(pdu, MembershipPdu::Welcome { .. })));
@@ -141,22 +131,14 @@ fn unknown_node_is_invited_after_challenge_response() {
 }
 
 #[test]
-fn client_is_refused_and_removed_if_admitted() {
+fn client_is_refused() {
     let mut sim = Simulation::formed(&[1, 2]);
     let client = "mem://Test@client-1.invalid:9".parse().unwrap();
     let client = UniqueAddress::new(client, Uid::new(99));
     let cluster = sim.nodes[&1].cluster().unwrap();
-    let join = MembershipPdu::Join { from: client.clone(), cluster, profile: Profile::default() };
+    let join = MembershipPdu::Join { from: client, cluster, profile: Profile::default() };
     assert!(responses_to(&mut sim, 1, join).is_empty());
     assert_eq!(sim.nodes[&1].refusals().count(RefusedPdu::Client), 1);
-
-    // Simulate a member of the previous version, which would have admitted the client.
-    let node = sim.node(2);
-    node.gossip.add(Member::joining(client, Profile::default())).unwrap();
-    node.bump_version();
-    sim.run(20);
-    sim.assert_converged(&[1, 2]);
-    assert_eq!(sim.events_about(1, 9).last().map(String::as_str), Some("removed from Down"));
 }
 
 #[test]

@@ -212,13 +212,6 @@ fn node_is_attributed_to_its_most_recently_seen_cluster() {
 #[test]
 fn merge_log_names_target_cluster_and_both_sizes() {
     let (mut sim, _) = separate_clusters();
-    send_summary(&mut sim, Stance::Fixed);
-    let decision = sim.node(2).poll_decided().unwrap_or_default();
-    let expected = "(1 up) is merging into the cluster of mem://Test@node:1, which has a member \
-         running the first";
-    assert!(decision.contains(expected), "{decision}");
-
-    let (mut sim, _) = separate_clusters();
     sim.heal();
     sim.with(2, |node, now| node.handle_join_as_member(now, vec![address(1)])).unwrap();
     sim.run(10);

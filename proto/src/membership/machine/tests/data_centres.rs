@@ -282,7 +282,7 @@ fn node_removed_by_other_centre_stops() {
 fn downing_member_of_other_centre_warns_that_it_keeps_running() {
     let mut sim = formed(&[1, 2], &[3]);
     sim.partition(&[1, 2], &[3]);
-    let warnings = sim.with(1, |node, now| node.handle_down_with_warnings(now, &address(3)));
+    let warnings = sim.with(1, |node, now| node.handle_down(now, &address(3)));
     let warnings = warnings.unwrap().join("\n");
     assert!(
         warnings.contains("until the partition heals") && !warnings.contains("downs itself"),
@@ -307,7 +307,7 @@ fn newcomer_downing_its_partitioned_centre_gets_same_warning() {
     sim.run(10);
     start_on_moon(&mut sim, 13, &[1, 2]);
     sim.run(20);
-    let warnings = sim.with(13, |node, now| node.handle_down_with_warnings(now, &address(11)));
+    let warnings = sim.with(13, |node, now| node.handle_down(now, &address(11)));
     let warnings = warnings.unwrap().join("\n");
     assert!(
         warnings.contains("until the partition heals") && !warnings.contains("downs itself"),
@@ -478,7 +478,7 @@ fn downing_observer_does_not_report_its_subject_as_reachable() {
     sim.partition(&[2], &[3]);
     sim.run(8);
     for n in [2, 3] {
-        sim.with(1, |node, now| node.handle_down_with_warnings(now, &address(n))).unwrap();
+        sim.with(1, |node, now| node.handle_down(now, &address(n))).unwrap();
     }
     sim.run(1);
     let events = sim.events[&1].iter().map(ToString::to_string);

@@ -309,7 +309,7 @@ fn overdue_merge_is_reported() {
     explanation.islands = vec![island(100 * SECOND)];
     let [separate] = &explanation.diagnostics()[..] else { panic!("{explanation}") };
     assert_eq!((separate.code, &separate.subject), (Code::ClusterSeparate, &subject(3)));
-    assert!(!separate.message.contains(crate::compat::phrase::ABOUT_TO_MERGE), "{separate}");
+    assert!(!separate.message.contains("about to become one"), "{separate}");
 }
 
 #[test]

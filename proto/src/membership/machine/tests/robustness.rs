@@ -100,7 +100,7 @@ fn late_init_join_with_incompatible_settings_causes_no_merge() {
     sim.run(20);
     sim.heal();
     let from = sim.nodes[&4].own().clone();
-    let settings = sim.nodes[&4].shared_settings.clone().with_version();
+    let settings = sim.nodes[&4].shared_settings.clone();
     let init_join = MembershipPdu::InitJoin { from: from.clone(), cluster: None, settings };
     sim.with(1, |node, now| node.handle_pdu(now, &from, init_join));
     sim.run(30);
@@ -190,4 +190,25 @@ fn node_that_has_asked_to_join_is_a_possible_successor_until_it_has_joined() {
     sim.run(20);
     sim.assert_converged(&[1, 2]);
     assert!(!sim.nodes[&1].may_be_succeeded(sim.now));
+}
+
+/// Beside a member with 32 roles, nodes of version 06f4296f let the lowest address win a tie.
+#[test]
+fn oldest_member_alone_does_not_win_tie_beside_overfull_profile() {
+    use crate::codec::{Bincode, Codec};
+    use crate::membership::downing::{Decision, DowningStrategy, KeepMajority};
+
+    for (count, expected) in [(30, Decision::DownUnreachable), (32, Decision::DownReachable)] {
+        let roles: Vec<_> = (0..count).map(|n| format!("r{n}")).collect();
+        let mut bytes = Vec::new();
+        Bincode::encode(&(roles, "1".to_owned(), "default".to_owned()), &mut bytes).unwrap();
+        let profile: Profile = Bincode::decode(&bytes).unwrap();
+        let mut sim = Simulation::formed(&[2]);
+        sim.start_with(1, &[2], super::settings(), profile);
+        sim.run(20);
+        sim.assert_converged(&[1, 2]);
+        let lost = [sim.nodes[&1].own().clone()].into();
+        let view = sim.nodes[&2].downing_view(sim.now).partitioned_from(&lost);
+        assert_eq!(KeepMajority::new().decide(&view), expected, "{count} roles");
+    }
 }

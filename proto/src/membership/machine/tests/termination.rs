@@ -37,7 +37,7 @@ fn exiting_member_can_be_downed_only_before_handoff_ends() {
     assert_eq!(sim.status(3, 1), Some(MemberStatus::Exiting));
     let mut down = |n| sim.with(1, |node, now| node.handle_down(now, &address(n)));
     assert_eq!(down(3), Err(RequestError::HasLeft { address: address(3) }));
-    assert_eq!(down(4), Ok(()));
+    assert!(down(4).is_ok());
 }
 
 #[test]
@@ -317,8 +317,7 @@ fn manual_down_warns_if_it_changes_surviving_side() {
         let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
         sim.partition(&[1, 2], &[3, 4, 5]);
         sim.run(8);
-        let warnings =
-            sim.with(by, |node, now| node.handle_down_with_warnings(now, &address(dead)));
+        let warnings = sim.with(by, |node, now| node.handle_down(now, &address(dead)));
         let warnings = warnings.unwrap().join("\n");
         assert!(
             warnings.contains("still running behind a partition")
@@ -356,7 +355,7 @@ fn each_node_given_down_command_waits_and_warns() {
     // No member is removed until node 4 has seen the downing.
     sim.partition(&[1, 2, 3], &[4, 5]);
     let down = |sim: &mut Simulation, by| {
-        let warnings = sim.with(by, |node, now| node.handle_down_with_warnings(now, &address(5)));
+        let warnings = sim.with(by, |node, now| node.handle_down(now, &address(5)));
         warnings.unwrap().join("\n")
     };
     down(&mut sim, 1);
