@@ -15,6 +15,7 @@ use tellwire::transport::Listener;
 use crate::log::Log;
 use crate::raw::{
     self, Control, Hello, RawLink, Refusal, Rest, Unique, Welcome, chooser, non_chooser,
+    with_timeout,
 };
 use crate::{Note, Target, note};
 
@@ -89,6 +90,39 @@ async fn acceptor_with_outdated_list_is_refused_until_upgraded() {
     assert_reported_once(&log);
     assert_eq!(target.node.stats().delivered, 0);
     assert_upgraded_acceptor_works(&target, &mut *listener).await;
+}
+
+#[tokio::test]
+async fn first_seed_forms_no_cluster_beside_outdated_seed() {
+    let mut listener = raw::listener().await;
+    let builder = raw::builder().cluster_settings(ClusterSettings::local());
+    let node = builder.start().await.expect("a node on loopback");
+    let seeds = [node.address().to_string(), raw::address_of(&*listener)];
+    node.cluster().join(seeds).await.expect("valid seeds");
+    let answer = async {
+        loop {
+            let mut raw = RawLink::accept(&mut *listener, &node, 1).await;
+            raw.read_hello().await;
+            let welcome = Welcome { registry: UNMARKED, ..raw.welcome() };
+            raw.send(&Control::Welcome(welcome).frame()).await;
+            raw.wait_closed().await;
+        }
+    };
+    let blocked = async {
+        let mut ticker = tokio::time::interval(Duration::from_millis(50));
+        loop {
+            ticker.tick().await;
+            assert!(node.cluster().members().is_empty());
+            let problems = node.cluster().explain().await.expect("a running node").diagnostics();
+            if problems.iter().any(|found| found.cause == Some(Code::ClusterFormationBlocked)) {
+                break;
+            }
+        }
+    };
+    tokio::select! { biased;
+        () = with_timeout(blocked) => {}
+        () = answer => {}
+    }
 }
 
 #[tokio::test]
