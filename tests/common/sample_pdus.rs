@@ -1,11 +1,13 @@
 //! Sample membership PDUs, covering every variant.
 
+use std::collections::BTreeMap;
+
 use tellwire::UniqueAddress;
 use tellwire::membership::cluster_id::ClusterId;
 use tellwire::membership::exchange::{Envelope, Status, Version};
 use tellwire::membership::gossip::{Gossip, GossipForm, RemovalTime};
 use tellwire::membership::pdu::{Admission, Beat, MembershipPdu, SharedSettings};
-use tellwire::membership::profile::Profile;
+use tellwire::membership::profile::{Label, Profile};
 use tellwire::membership::summary::ClusterSummary;
 
 /// The values from which the PDUs are built.
@@ -30,7 +32,7 @@ impl SamplePdus {
         let status = Status { from: from(), cluster, version: Version::of(&state) };
         let envelope = Envelope { from: from(), to, cluster, gossip: gossip.clone() };
         let requests = [None, Some(cluster), Some(summary.cluster)].map(|cluster| {
-            let settings = SharedSettings::default();
+            let settings = incompatible_settings();
             MembershipPdu::InitJoin { from: from(), cluster, settings }
         });
         let replies = [Admission::Granted, Admission::WasRemoved, Admission::Full];
@@ -57,4 +59,10 @@ impl SamplePdus {
         ];
         requests.into_iter().chain(replies).chain(others).collect()
     }
+}
+
+fn incompatible_settings() -> SharedSettings {
+    let label = |text: &str| text.parse::<Label>().expect("a label");
+    let settings = BTreeMap::from([(label("heartbeat.monitored+members"), label("none"))]);
+    settings.try_into().expect("few settings")
 }
