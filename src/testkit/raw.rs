@@ -184,8 +184,8 @@ impl RawPeer {
 
     /// Reads until a frame of the given kind arrives, and returns its body.
     ///
-    /// While reading, the peer answers pings, records dictionary definitions and skips other
-    /// control frames.
+    /// While reading, the peer answers pings, records dictionary definitions and skips
+    /// descriptions and other control frames.
     ///
     /// # Panics
     /// Panics if a frame of another kind arrives, or if no matching frame arrives in time.
@@ -228,7 +228,7 @@ impl RawPeer {
             self.handle_frame(found, &body).await;
             match found {
                 found if found == kind => return body,
-                FrameKind::CONTROL | FrameKind::DEFINE => {}
+                FrameKind::CONTROL | FrameKind::DEFINE | FrameKind::DESCRIBE => {}
                 other => panic!("expected a frame of kind {kind:?}, got {other:?}: {body:x?}"),
             }
         }
