@@ -665,8 +665,8 @@ BEGIN
     END IF;
     FOR step IN 1..cardinality(names) LOOP
         EXIT WHEN holders[step] IS NULL;
-        -- An earlier release relies on the 15 s of its own renewal. A later end can only stem from
-        -- a clock that has stepped back since.
+        -- A holder that has renewed with `take_7` relies on the 15 s of that renewal. A later end
+        -- can only stem from a clock that has stepped back since.
         UPDATE tellwire.leases it SET holder = holders[step],
             number = CASE WHEN it.holder = holders[step] THEN it.number
                 ELSE greatest(it.number + 1, first_number) END,
@@ -710,7 +710,7 @@ FUNCTION tellwire.define_triggers_8()
 RETURNS void
 SET search_path=pg_catalog, pg_temp AS $$ BEGIN
 
--- Covers the writers other than `write_7`: older releases, and SQL statements of operators.
+-- Covers the writers other than `write_7`, such as the SQL statements of operators.
 CREATE OR REPLACE FUNCTION tellwire.unindex_6() RETURNS trigger LANGUAGE plpgsql
 SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 BEGIN
@@ -729,7 +729,7 @@ BEGIN
     RETURN NULL;
 END $$;
 
--- Covers every writer, including older releases and the SQL statements of operators.
+-- Covers every writer, including the SQL statements of operators.
 CREATE OR REPLACE FUNCTION tellwire.drop_rows_7() RETURNS trigger LANGUAGE plpgsql
 SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
 BEGIN
@@ -823,13 +823,6 @@ BEGIN
         FROM (SELECT * FROM firsts LIMIT most) entry;
 END $$;
 
-FUNCTION tellwire.due_keys_3(of_kind text, firsts bigint[], lasts bigint[], most bigint, skipped text[], OUT present bigint, OUT keys text[], OUT dues bigint[])
-RETURNS record AS $$
-    SELECT present, keys, dues FROM tellwire.due_keys_4(of_kind, firsts, lasts,
-        array_fill(0::bigint, ARRAY[cardinality(firsts)]),
-        array_fill(true, ARRAY[cardinality(firsts)]), most, skipped)
-$$;
-
 FUNCTION tellwire.due_keys_4(of_kind text, firsts bigint[], lasts bigint[], afters bigint[], timed boolean[], most bigint, skipped text[], OUT present bigint, OUT keys text[], OUT dues bigint[], OUT ids bigint[], OUT last_id bigint, OUT oldest_xid bigint, OUT next_xid bigint)
 RETURNS record
 SET plan_cache_mode=force_generic_plan SET enable_seqscan=off SET enable_bitmapscan=off SET enable_sort=off SET jit=off AS $$
@@ -856,63 +849,6 @@ BEGIN
                     AND it.slot BETWEEN slots.first AND slots.last
                     AND it.key NOT IN (SELECT unnest(skipped))
                 ORDER BY it.due, it.id LIMIT most) entry;
-END $$;
-
-FUNCTION tellwire.due_rows_3(kinds text[], keys text[], most bigint, most_bytes bigint, all_bytes bigint)
-RETURNS TABLE(present bigint, next_due bigint, ids bigint[], names text[], dues bigint[], times bigint[], attempts bigint[], takeovers bigint[], errors text[], recurrences text[], formats text[], messages bytea[]) AS $$
-    SELECT * FROM tellwire.due_rows_4(kinds, keys, array_fill(0::bigint, ARRAY[cardinality(keys)]),
-        most, most_bytes, all_bytes)
-$$;
-
-FUNCTION tellwire.due_rows_4(kinds text[], keys text[], afters bigint[], most bigint, most_bytes bigint, all_bytes bigint)
-RETURNS TABLE(present bigint, next_due bigint, ids bigint[], names text[], dues bigint[], times bigint[], attempts bigint[], takeovers bigint[], errors text[], recurrences text[], formats text[], messages bytea[])
-SET plan_cache_mode=force_generic_plan SET enable_seqscan=off SET enable_bitmapscan=off SET enable_sort=off SET jit=off AS $$
-DECLARE
-    entry tellwire.pending;
-    count bigint;
-    bytes bigint;
-    -- The ID of the new post after which to read on, or NULL once the entity is complete.
-    start bigint;
-    is_timed boolean;
-BEGIN
-    present := tellwire.now_2() / 1000;
-    FOR place IN 1 .. cardinality(keys) LOOP
-        next_due := NULL; ids := NULL; names := NULL; dues := NULL; times := NULL;
-        attempts := NULL; takeovers := NULL; errors := NULL; recurrences := NULL;
-        formats := NULL; messages := NULL;
-        start := afters[place];
-        -- One pass reads both lists. A second pass skips the new posts that did not fit.
-        WHILE start IS NOT NULL LOOP
-            count := 0; bytes := 0; is_timed := false;
-            <<pass>> BEGIN
-                FOR entry IN SELECT * FROM tellwire.pending it
-                    WHERE it.kind = kinds[place] AND it.key = keys[place]
-                        AND (it.due, it.id) > (0, start) AND it.due <= 9223372036854775806
-                    ORDER BY it.due, it.id LOOP
-                    IF entry.due > 0 AND NOT is_timed THEN
-                        count := 0; bytes := 0; is_timed := true;
-                    END IF;
-                    IF count = most OR bytes >= most_bytes OR entry.due > present THEN
-                        next_due := least(next_due, entry.due);
-                        start := CASE WHEN NOT is_timed THEN 9223372036854775807 END;
-                        EXIT pass;
-                    END IF;
-                    count := count + 1;
-                    bytes := bytes + octet_length(entry.message);
-                    all_bytes := all_bytes - octet_length(entry.message);
-                    ids := ids || entry.id; names := names || entry.name; dues := dues || entry.due;
-                    times := times || entry.scheduled; attempts := attempts || entry.attempts;
-                    takeovers := takeovers || entry.takeovers; errors := errors || entry.error;
-                    recurrences := recurrences || entry.recurrence;
-                    formats := formats || entry.format;
-                    messages := array_append(messages, entry.message);
-                END LOOP;
-                start := NULL;
-            END;
-        END LOOP;
-        RETURN NEXT;
-        EXIT WHEN all_bytes <= 0;
-    END LOOP;
 END $$;
 
 FUNCTION tellwire.due_rows_6(kinds text[], keys text[], afters bigint[], most bigint, most_bytes bigint, all_bytes bigint)
@@ -961,23 +897,6 @@ BEGIN
             RETURN NEXT;
         END IF;
     END LOOP;
-END $$;
-
-FUNCTION tellwire.expire_receipts_5(present bigint, most bigint)
-RETURNS bigint AS $$
-DECLARE
-    cutoff CONSTANT bigint := least(present, tellwire.now_2() / 1000);
-    count bigint;
-BEGIN
-    PERFORM tellwire.careful_2('2s');
-    PERFORM set_config('synchronous_commit', 'local', true);
-    WITH chosen AS MATERIALIZED (SELECT expired.tableoid, expired.ctid
-            FROM tellwire.receipts expired WHERE expired.expires <= cutoff
-            ORDER BY expired.expires LIMIT most FOR UPDATE SKIP LOCKED)
-        DELETE FROM tellwire.receipts it USING chosen
-            WHERE it.ctid = chosen.ctid AND it.tableoid = chosen.tableoid;
-    GET DIAGNOSTICS count = ROW_COUNT;
-    RETURN count;
 END $$;
 
 FUNCTION tellwire.expire_receipts_7(start bigint, present bigint, most bigint, OUT deleted bigint, OUT reached bigint)
@@ -1603,226 +1522,6 @@ RETURNS bigint AS $$
         'hex'), 16))::bit(64)::bigint & 9223372036854775807 | 1
 $$;
 
-FUNCTION tellwire.write_2(of_store text, batch bigint, writes integer, names text[], kinds text[], a_write integer[], a_journal integer[], a_format integer[], a_message bytea[], n_write integer[], n_journal integer[], n_number bigint[], h_write integer[], h_key text[], h_time bigint[], h_number bigint[], h_first boolean[], s_write integer[], s_step text[], s_journal integer[], s_name text[], s_number bigint[], s_last bigint[], s_time bigint[], s_format bigint[], s_text text[], s_bytes bytea[])
-RETURNS bigint[] AS $$
-DECLARE
-    present CONSTANT bigint := tellwire.now_2();
-    ids integer[];
-    formats integer[];
-    lasts bigint[];
-    times bigint[];
-    ends bigint[];
-    outcomes bigint[];
-    refused integer[] := '{}';
-    step record;
-    count bigint;
-    id integer;
-BEGIN
-    PERFORM tellwire.careful_2('5s');
-    SELECT array_agg(it.id ORDER BY place) INTO ids
-        FROM unnest(names) WITH ORDINALITY name (name, place)
-        LEFT JOIN tellwire.journals it ON it.name = name.name AND
-            (it.format IS NOT NULL OR place <> ALL (a_journal));
-    SELECT array_agg(it.id ORDER BY place) INTO formats
-        FROM unnest(kinds) WITH ORDINALITY name (name, place)
-        LEFT JOIN tellwire.formats it ON it.label = name.name;
-    IF array_position(formats, NULL) IS NOT NULL
-        OR EXISTS (SELECT FROM unnest(a_journal) place WHERE ids[place] IS NULL) THEN
-        RETURN NULL;
-    END IF;
-    outcomes := tellwire.again_2(of_store, batch);
-    IF outcomes IS NOT NULL THEN
-        RETURN outcomes;
-    END IF;
-    outcomes := array_fill(0::bigint, ARRAY[writes]);
-
-    -- Rows are always locked in the same order, to avoid deadlocks. `DO UPDATE ... WHERE false`
-    -- locks an existing row without changing the row.
-    INSERT INTO tellwire.shards (kind, shard, number)
-        SELECT DISTINCT names[s.journal], s.last, 0
-            FROM unnest(s_step, s_journal, s_last) s (step, journal, last)
-            WHERE s.step IN ('stay', 'entity') ORDER BY 1, 2
-        ON CONFLICT (kind, shard) DO UPDATE SET number = 0 WHERE false;
-    IF cardinality(h_key) > 0 THEN
-        INSERT INTO tellwire.handled (key, time, number)
-            SELECT DISTINCT key, 0, 0 FROM unnest(h_key) key ORDER BY key
-            ON CONFLICT (key) DO UPDATE SET number = 0 WHERE false;
-        FOR step IN SELECT h.write FROM unnest(h_write, h_key, h_time, h_number, h_first)
-                h (write, key, time, number, first) JOIN tellwire.handled it USING (key)
-            WHERE h.first AND ((it.time, it.number) = (h.time, h.number)
-                OR h.time < it.time AND h.number < it.number) LOOP
-            outcomes[step.write] := -1;
-            refused := refused || step.write;
-        END LOOP;
-    END IF;
-    IF cardinality(a_write) > 0 THEN
-        PERFORM FROM tellwire.journals it
-            WHERE it.id IN (SELECT ids[place] FROM unnest(a_journal) place)
-            ORDER BY it.id FOR NO KEY UPDATE;
-        -- A separate statement, so that its snapshot includes the previous lock holder's commit.
-        SELECT array_agg(coalesce(last.number, 0) ORDER BY place),
-                array_agg(coalesce(last.time, 0) ORDER BY place),
-                array_agg(coalesce(last.upto, 0) ORDER BY place)
-            INTO lasts, times, ends
-            FROM unnest(ids) WITH ORDINALITY journal (id, place)
-            LEFT JOIN LATERAL (SELECT it.number, it.time, it.upto FROM tellwire.records it
-                WHERE it.journal = journal.id ORDER BY it.number DESC LIMIT 1) last ON true;
-        FOR step IN SELECT * FROM unnest(n_write, n_journal, n_number) n (write, journal, number)
-            WHERE lasts[n.journal] + 1 <> n.number LOOP
-            outcomes[step.write] := -2 - lasts[step.journal];
-            refused := refused || step.write;
-        END LOOP;
-        INSERT INTO tellwire.records (journal, number, time, upto, written, format, message)
-            SELECT ids[new.journal], lasts[new.journal] + new.place, time.time,
-                    ends[new.journal] + new.bytes, time.time, formats[new.format], new.message
-                FROM (SELECT a.journal, a.format, a.message, row_number() OVER behind AS place,
-                            sum(octet_length(a.message)) OVER behind AS bytes
-                        FROM unnest(a_write, a_journal, a_format, a_message) WITH ORDINALITY
-                            a (write, journal, format, message, place)
-                        WHERE a.write <> ALL (refused)
-                        WINDOW behind AS (PARTITION BY a.journal ORDER BY a.place)) new,
-                    -- Times increase even if the clock was set back.
-                    LATERAL (SELECT greatest(present, times[new.journal] + 1) + new.place - 1
-                        AS time) time;
-    END IF;
-    IF cardinality(h_key) > 0 THEN
-        UPDATE tellwire.handled it SET time = h.time, number = h.number,
-                -- Once an actor has worked outside a transaction, its position stays inexact.
-                exact = CASE WHEN it.exact IS NULL THEN nullif(h.first, false)
-                    ELSE it.exact AND h.first END
-            FROM unnest(h_write, h_key, h_time, h_number, h_first)
-                h (write, key, time, number, first)
-            WHERE it.key = h.key AND h.write <> ALL (refused)
-                AND NOT ((it.time, it.number) = (h.time, h.number)
-                    OR h.time < it.time AND h.number < it.number);
-    END IF;
-
-    FOR step IN SELECT * FROM unnest(s_write, s_step, s_journal, s_name, s_number, s_last, s_time,
-            s_format, s_text, s_bytes) WITH ORDINALITY
-            s (write, step, journal, name, number, last, time, format, text, bytes, place)
-        WHERE s.write <> ALL (refused) ORDER BY s.place LOOP
-        -- These two steps refer to an entity kind, and each is the only step of its write.
-        IF step.step IN ('stay', 'entity') THEN
-            SELECT it.number INTO count FROM tellwire.shards it
-                WHERE it.kind = names[step.journal] AND it.shard = step.last;
-            IF count > step.number OR count < step.number AND step.step = 'entity' THEN
-                outcomes[step.write] := -2 - count;
-            ELSIF step.step = 'stay' THEN
-                UPDATE tellwire.shards it SET number = step.number
-                    WHERE it.kind = names[step.journal] AND it.shard = step.last;
-            ELSIF step.bytes IS NULL THEN
-                DELETE FROM tellwire.entities it
-                    WHERE it.kind = names[step.journal] AND it.slot = step.time
-                        AND it.key = step.name;
-            ELSE
-                INSERT INTO tellwire.entities (kind, slot, key, format, state)
-                    VALUES (names[step.journal], step.time, step.name, step.text, step.bytes)
-                    ON CONFLICT (kind, slot, key) DO UPDATE
-                        SET hashes = NULL, format = excluded.format, state = excluded.state;
-            END IF;
-            CONTINUE;
-        END IF;
-        id := ids[step.journal];
-        CONTINUE WHEN id IS NULL;
-        -- Ignore progress on a record lost in a failover, because its number may have been reused.
-        CONTINUE WHEN step.step IN ('confirm', 'done') AND step.time > 0 AND NOT EXISTS
-            (SELECT FROM (SELECT it.number, it.time FROM tellwire.records it
-                WHERE it.journal = id AND it.number >= step.number ORDER BY it.number LIMIT 1) next
-                WHERE next.number > step.number OR next.time = step.time);
-        count := 0;
-        CASE step.step
-        -- A late confirmation neither moves a follower back nor revives a forgotten follower.
-        WHEN 'confirm' THEN
-            UPDATE tellwire.confirmed it SET number = step.number
-                WHERE it.journal = id AND it.follower = step.name AND it.number < step.number;
-        WHEN 'go back' THEN
-            UPDATE tellwire.confirmed it
-                SET number = step.number, skipped_after = 0, skipped_to = 0
-                WHERE it.journal = id AND it.follower = step.name;
-            DELETE FROM tellwire.aside it
-                WHERE it.journal = id AND it.follower = step.name AND it.number >=
-                    (SELECT min(next.number) FROM tellwire.records next
-                        WHERE next.journal = id AND next.number > step.number);
-        WHEN 'forget' THEN
-            DELETE FROM tellwire.confirmed it WHERE it.journal = id AND it.follower = step.name;
-            GET DIAGNOSTICS count = ROW_COUNT;
-            DELETE FROM tellwire.aside it WHERE it.journal = id AND it.follower = step.name;
-            DELETE FROM tellwire.done it WHERE it.journal = id AND it.receiver = step.name;
-        WHEN 'set aside' THEN
-            INSERT INTO tellwire.aside (journal, follower, number, at, why, time, format, message)
-                VALUES (id, step.name, step.number, present, step.text, step.time, step.format,
-                    step.bytes)
-                ON CONFLICT (journal, follower, number)
-                    DO UPDATE SET at = excluded.at, why = excluded.why, asked = NULL;
-            -- The follower continues with the next record.
-            UPDATE tellwire.confirmed it SET skipped_to = step.number, skipped_after =
-                    CASE WHEN it.skipped_to = step.last THEN it.skipped_after ELSE step.last END
-                WHERE it.journal = id AND it.follower = step.name AND step.last IS NOT NULL;
-        WHEN 'try again' THEN
-            UPDATE tellwire.aside it SET asked = present WHERE it.journal = id
-                AND it.follower = step.name AND it.number BETWEEN step.number AND step.last;
-            GET DIAGNOSTICS count = ROW_COUNT;
-        WHEN 'discard' THEN
-            DELETE FROM tellwire.aside it WHERE it.journal = id
-                AND it.follower = step.name AND it.number BETWEEN step.number AND step.last;
-            GET DIAGNOSTICS count = ROW_COUNT;
-        WHEN 'done' THEN
-            INSERT INTO tellwire.done (journal, receiver, last, lacks)
-                VALUES (id, step.name, step.number, step.text::bigint[])
-                ON CONFLICT (journal, receiver)
-                    DO UPDATE SET last = excluded.last, lacks = excluded.lacks;
-        WHEN 'done all' THEN
-            DELETE FROM tellwire.done it WHERE it.journal = id AND it.receiver = step.name;
-        WHEN 'snapshot' THEN
-            INSERT INTO tellwire.snapshots AS it (journal, name, number, state)
-                VALUES (id, step.name, step.number, step.bytes)
-                ON CONFLICT (journal, name) DO UPDATE
-                    SET format = NULL, number = excluded.number, state = excluded.state
-                    WHERE it.number < excluded.number;
-            INSERT INTO tellwire.confirmed AS it (journal, follower, number)
-                VALUES (id, step.text, step.number)
-                ON CONFLICT (journal, follower) DO UPDATE SET number = excluded.number
-                    WHERE it.number < excluded.number;
-        END CASE;
-        IF count > 0 THEN
-            outcomes[step.write] := count;
-        END IF;
-    END LOOP;
-
-    outcomes := outcomes || lasts;
-    UPDATE tellwire.batches it SET outcome = outcomes
-        WHERE it.store = of_store AND it.number = batch;
-    RETURN outcomes;
-END $$;
-
-FUNCTION tellwire.write_3(of_store text, batch bigint, writes integer, entities tellwire.entities_3, messages tellwire.messages_3, positions tellwire.positions_3, appends tellwire.appends_3, steps tellwire.steps_3)
-RETURNS bigint[] AS $$
-BEGIN
-    RETURN tellwire.write_4(of_store, batch, writes, '5s', entities, messages, positions, appends,
-        steps);
-END $$;
-
-FUNCTION tellwire.write_4(of_store text, batch bigint, writes integer, patience text, entities tellwire.entities_3, messages tellwire.messages_3, positions tellwire.positions_3, appends tellwire.appends_3, steps tellwire.steps_3)
-RETURNS bigint[] AS $$
-BEGIN
-    RETURN tellwire.write_5(of_store, batch, writes, patience, entities, messages, positions,
-        appends, steps, NULL);
-END $$;
-
-FUNCTION tellwire.write_5(of_store text, batch bigint, writes integer, patience text, entities tellwire.entities_3, messages tellwire.messages_3, positions tellwire.positions_3, appends tellwire.appends_3, steps tellwire.steps_3, receipts tellwire.receipts_5)
-RETURNS bigint[] AS $$
-BEGIN
-    RETURN tellwire.write_6(of_store, batch, writes, patience, entities, messages, positions,
-        appends, steps, receipts, NULL);
-END $$;
-
-FUNCTION tellwire.write_6(of_store text, batch bigint, writes integer, patience text, entities tellwire.entities_3, messages tellwire.messages_3, positions tellwire.positions_3, appends tellwire.appends_3, steps tellwire.steps_3, receipts tellwire.receipts_5, entries tellwire.entries_6)
-RETURNS bigint[] AS $$
-BEGIN
-    RETURN tellwire.write_7(of_store, batch, writes, patience, entities, messages, positions,
-        appends, steps, receipts, entries, NULL);
-END $$;
-
 FUNCTION tellwire.write_7(of_store text, batch bigint, writes integer, patience text, entities tellwire.entities_3, messages tellwire.messages_3, positions tellwire.positions_3, appends tellwire.appends_3, steps tellwire.steps_3, receipts tellwire.receipts_5, entries tellwire.entries_6, changes tellwire.rows_7)
 RETURNS bigint[] AS $$
 DECLARE
@@ -2238,13 +1937,6 @@ BEGIN
             WHERE it.ctid = chosen.ctid AND it.tableoid = chosen.tableoid;
     END IF;
     RETURN outcomes;
-END $$;
-
-FUNCTION tellwire.write_state_6(of_store text, batch bigint, patience text, of_kind text, of_shard bigint, epoch bigint, of_slot bigint, of_key text, base bigint, new_format text, new_hashes text, new_state bytea)
-RETURNS bigint[] AS $$
-BEGIN
-    RETURN tellwire.write_state_7(of_store, batch, patience, of_kind, of_shard, epoch, of_slot,
-        of_key, base, new_format, new_hashes, new_state, NULL);
 END $$;
 
 FUNCTION tellwire.write_state_7(of_store text, batch bigint, patience text, of_kind text, of_shard bigint, epoch bigint, of_slot bigint, of_key text, base bigint, new_format text, new_hashes text, new_state bytea, entries tellwire.entries_6)
