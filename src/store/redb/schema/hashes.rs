@@ -8,8 +8,8 @@
 //! | `snapshot schemas` | journal, name | a digest of the snapshot, and the snapshot's full format |
 //!
 //! In a file of format 2, states and snapshots may have been overwritten by a program that did not
-//! know the last two tables. The digest then differs and the entry is ignored, which leaves the data
-//! readable but unchecked.
+//! know the last two tables. The digest then differs and the entry is ignored, which leaves the
+//! data readable but unchecked.
 
 use std::io;
 
