@@ -19,7 +19,8 @@ use super::{Decision, DowningStrategy, View, ViewMember, ViewStatus};
 ///
 /// A status change just before a partition may have reached only one side, and the two sides must
 /// never both survive. The side whose leader made the latest changes therefore survives only if the
-/// side also had the majority before those changes.
+/// side also had the majority before those changes. Any other side survives only if it had that
+/// majority, or if the unreachable members other than the leader did not.
 ///
 /// The previous membership is unknown in a manually constructed [`View`]. This side then survives
 /// only if it has the majority in the worst case: the other side sees this side's `Leaving` members
@@ -78,8 +79,7 @@ impl DowningStrategy for KeepMajority {
         if !has_majority(view, &counted) {
             return Decision::DownReachable;
         }
-        let is_sole_survivor =
-            view.is_sole_survivor(self.role.as_deref(), |members| has_majority(view, members));
+        let is_sole_survivor = view.is_sole_survivor(self.role.as_deref(), has_majority);
         let is_confirmed = is_sole_survivor.unwrap_or_else(|| self.has_worst_case_majority(view));
         if is_confirmed { Decision::DownUnreachable } else { Decision::DownAll }
     }

@@ -30,7 +30,8 @@ pub enum Alone {
 /// With `Alone::Keep`, it is irrelevant whether the oldest member is alone.
 ///
 /// The confirmation guards against status changes that reached only one side. If this side's leader
-/// made the latest changes, this side must also win with the membership from before the changes. If
+/// made the latest changes, this side must also win with the membership from before the changes.
+/// Any other side must either do so, or rule out that another side without the leader does. If
 /// the previous membership is unknown, the rule is evaluated again for the worst case. `Leaving`
 /// members are excluded, because the other side may see them as `Exiting`. `Joining` and `WeaklyUp`
 /// members count when deciding whether the oldest member is alone, because the other side may see
@@ -109,7 +110,7 @@ impl DowningStrategy for KeepOldest {
         if !self.survives(view, counted(), counted()) {
             return Decision::DownReachable;
         }
-        let survives_with = |members: &[&ViewMember]| {
+        let survives_with = |view: &View, members: &[&ViewMember]| {
             self.survives(view, members.iter().copied(), members.iter().copied())
         };
         let is_sole_survivor = view.is_sole_survivor(self.role.as_deref(), survives_with);

@@ -310,26 +310,41 @@ impl View {
     }
 
     /// Returns whether this side is certain to be the only survivor, given that it wins among the
-    /// currently counted members. `wins` evaluates whether this side wins among a set of members.
-    /// Returns `None` if the view has no marks.
+    /// currently counted members. `wins` evaluates whether the reachable side of a view wins among
+    /// a set of members. Returns `None` if the view has no marks.
     ///
     /// Only the leader moves members to `Up` or `Exiting`. The leader waits until all members have
-    /// seen its previous changes, and makes no changes while a member is unreachable. The other
-    /// side can therefore have missed only the latest changes, so this side must also win without
-    /// those changes. The check is skipped if the leader that made the changes is unreachable,
-    /// because the leader's side makes the check. Two sides that have both lost the leader may
-    /// therefore both survive, if the changes have reached only one of them.
+    /// seen its previous changes, and makes no changes while a member is unreachable. Another side
+    /// can therefore have missed only the latest changes, and such a side does not contain the
+    /// leader. This side must either win without those changes too, or know that the unreachable
+    /// members other than the leader cannot.
     pub(super) fn is_sole_survivor(
         &self,
         role: Option<&str>,
-        wins: impl Fn(&[&ViewMember]) -> bool,
+        wins: impl Fn(&Self, &[&ViewMember]) -> bool,
     ) -> Option<bool> {
         let agreed = self.agreed()?;
         let before = || self.members.iter().filter(|member| agreed.contains(&member.address));
-        let is_leader_unreachable =
-            before().next().is_some_and(|leader| !self.is_reachable(&leader.address));
+        let lost_leader = before().next().filter(|leader| !self.is_reachable(&leader.address));
         let before: Vec<_> = before().filter(|member| member.has_role(role)).collect();
-        Some(is_leader_unreachable || before.is_empty() || wins(&before))
+        Some(
+            before.is_empty()
+                || wins(self, &before)
+                || lost_leader.is_some_and(|leader| !wins(&self.rival(&leader.address), &before)),
+        )
+    }
+
+    /// Returns the view of the strongest other side that does not contain `leader`. Only the
+    /// reachability and the tie rule of the result are meaningful.
+    fn rival(&self, leader: &UniqueAddress) -> Self {
+        let nodes = self.members.iter().map(|member| &member.address);
+        let unreachable =
+            nodes.filter(|node| *node == leader || self.is_reachable(node)).cloned().collect();
+        let tie_rule = match self.tie_rule {
+            TieRule::Lease { is_won } => TieRule::Lease { is_won: !is_won },
+            rule => rule,
+        };
+        Self { unreachable, tie_rule, ..self.clone() }
     }
 
     /// Returns the members that a decision concerns: the unreachable members, except that a lone

@@ -117,6 +117,27 @@ fn oldest_member_that_missed_its_exit_still_wins_tie() {
 }
 
 #[test]
+fn side_without_leader_survives_unless_rival_may_have_missed_change() {
+    // The second column lists the members that counted before the latest changes of the leader a.
+    let table = [
+        // Member b may still count only a and itself, and is the older of the two.
+        ("c d | a b:exiting#0", "a b", DownAll),
+        ("d e f g | a b c", "a b c", DownAll),
+        // The others cannot win without the leader.
+        ("b c | a", "a", DownUnreachable),
+        ("c d e | a b", "a b", DownUnreachable),
+    ];
+    for (sides, before, decision) in table {
+        let view = super::view(sides, "");
+        let reachable = view.downable().filter(|node| view.is_reachable(node));
+        let marked = reachable.cloned().collect();
+        let agreed = before.split(' ').map(address).collect();
+        let view = view.with_marks(Marks { marked, agreed, monitored: 9 });
+        assert_eq!(KeepMajority::new().decide(&view), decision, "{sides}");
+    }
+}
+
+#[test]
 fn strict_tie_requires_lowest_address_and_oldest_member() {
     let decide = |sides| KeepMajority::new().decide(&super::view(sides, "").with_strict_ties());
     assert_eq!(decide("a#1 b | c#2 d"), DownUnreachable);
@@ -179,11 +200,6 @@ proptest! {
             statuses.enumerate().map(with_age).collect()
         };
         let leader = known(false).iter().position(|member| member.status.is_counted());
-        // `View::is_sole_survivor` does not cover a change that has reached only one of two sides
-        // without the leader.
-        let is_leader_elsewhere = leader.is_some_and(|leader| members[leader].0 == 2);
-        let [first, second] = has_seen_change;
-        let has_seen_change = [first, if is_leader_elsewhere { first } else { second }];
         for strategy in strategies().into_iter().take(3) {
             let survives = |side: usize| {
                 let leads = leader.is_some_and(|leader| members[leader].0 == side);
