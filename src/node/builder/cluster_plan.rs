@@ -254,11 +254,12 @@ impl ClusterPlan {
 
     pub(super) fn profile(&self) -> Result<Profile, ProfileError> {
         let mut profile = self.profile.clone();
-        if let Some(roles) = &self.roles {
-            let roles: Vec<Label> =
-                roles.iter().map(|role| role.parse()).collect::<Result<_, _>>()?;
-            profile = profile.with_roles(roles)?;
-        }
+        let roles: Vec<Label> = match &self.roles {
+            Some(roles) => roles.iter().map(|role| role.parse()).collect::<Result<_, _>>()?,
+            // A deserialized profile has not passed the check of the role limit.
+            None => profile.roles().cloned().collect(),
+        };
+        profile = profile.with_roles(roles)?;
         if let Some(version) = &self.app_version {
             profile = profile.with_app_version(version.parse()?);
         }

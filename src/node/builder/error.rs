@@ -85,7 +85,8 @@ pub enum StartError {
     /// A cluster setting is out of range. This is a configuration error.
     #[error(transparent)]
     Cluster(#[from] ClusterSettingsError),
-    /// A role, version or data centre is not a valid label. This is a configuration error.
+    /// A role, version or data centre is not a valid label, or there are more than 24 roles. This
+    /// is a configuration error.
     #[error(transparent)]
     Profile(#[from] ProfileError),
     /// A seed is invalid. This is a configuration error.

@@ -490,7 +490,7 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets the node's roles, replacing the roles in its profile.
+    /// Sets the node's roles, replacing the roles in its profile. A node has at most 24 roles.
     pub fn roles<S: Into<String>>(mut self, roles: impl IntoIterator<Item = S>) -> Self {
         self.cluster.roles = Some(roles.into_iter().map(Into::into).collect());
         self
