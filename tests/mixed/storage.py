@@ -118,7 +118,7 @@ class RollbackScenario:
         self.posts = 0
 
     def run(self) -> None:
-        """Replaces the only host twice, and posts while both versions run."""
+        """Replaces the only host twice, and uses posts and journals while both versions run."""
         print("shared database: stored messages through a deploy and a rollback", flush=True)
         host = self.starts[0]()
         for key in KEYS:
@@ -130,6 +130,7 @@ class RollbackScenario:
             require_equal([request(node, "unknown") for node in (host, successor)], ["0", "0"])
             # Only the new version is built with compression.
             require_equal(request(successor, f"sync {host.address}"), "1")
+            require_equal(request(successor, f"follow {host.address}"), "true")
             shut_down(host)
             host = successor
             self.post_and_check(host)

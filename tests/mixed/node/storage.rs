@@ -44,6 +44,7 @@ pub(super) async fn run_host(url: &str, seeds: &[String]) -> Result<(), Box<dyn 
     let entities = entities.collection(LINES).shards(16).persist_in(&store).start()?;
     let visits = node.journal::<String>("visits", &Store::in_memory())?;
     visits.open_to(Peers::Any);
+    node.spawn("/user/billing", async |_: String, _: &mut Context| {})?;
     let mut reader = Reader::default();
     println!("{}", node.address());
 
@@ -56,6 +57,12 @@ pub(super) async fn run_host(url: &str, seeds: &[String]) -> Result<(), Box<dyn 
             ["sync", peer] => {
                 visits.append(&"visit ".repeat(100)).await?;
                 visits.sync(&peer.parse()?).await?.sent.to_string()
+            }
+            ["follow", peer] => {
+                let billing = node.resolve(format!("{peer}/user/billing"))?;
+                let follower = visits.follow(&billing).start()?;
+                let number = visits.append(&"visit".to_owned()).await?;
+                follower.when_confirmed(number).await.to_string()
             }
             ["ask", key, message] => {
                 let reply = node.entity(KIND, key).ask(&message.to_owned(), TIMEOUT).await;
