@@ -92,12 +92,16 @@ async fn acceptor_with_outdated_list_is_refused_until_upgraded() {
     assert_upgraded_acceptor_works(&target, &mut *listener).await;
 }
 
+/// The outdated seed may run a cluster, even if an upgraded seed answers that it is in none.
 #[tokio::test]
 async fn first_seed_forms_no_cluster_beside_outdated_seed() {
     let mut listener = raw::listener().await;
-    let builder = raw::builder().cluster_settings(ClusterSettings::local());
-    let node = builder.start().await.expect("a node on loopback");
-    let seeds = [node.address().to_string(), raw::address_of(&*listener)];
+    let start = || raw::builder().cluster_settings(ClusterSettings::local()).start();
+    let node = start().await.expect("a node on loopback");
+    let upgraded = start().await.expect("a node on loopback");
+    let first = node.address().to_string();
+    upgraded.cluster().join([first.clone()]).await.expect("a valid seed");
+    let seeds = [first, upgraded.address().to_string(), raw::address_of(&*listener)];
     node.cluster().join(seeds).await.expect("valid seeds");
     let answer = async {
         loop {
@@ -109,13 +113,15 @@ async fn first_seed_forms_no_cluster_beside_outdated_seed() {
         }
     };
     let blocked = async {
-        let mut ticker = tokio::time::interval(Duration::from_millis(50));
-        loop {
+        // The node must stay blocked for twice the time after which it would form a cluster.
+        let mut ticker = tokio::time::interval(ClusterSettings::local().join.seed_timeout / 10);
+        let mut blocked_ticks = 0;
+        while blocked_ticks < 20 {
             ticker.tick().await;
             assert!(node.cluster().members().is_empty());
             let problems = node.cluster().explain().await.expect("a running node").diagnostics();
             if problems.iter().any(|found| found.cause == Some(Code::ClusterFormationBlocked)) {
-                break;
+                blocked_ticks += 1;
             }
         }
     };

@@ -155,12 +155,20 @@ pub(crate) fn link_error(core: &Core, node: &Address) -> Option<LinkError> {
     refusal.map(|failure| failure.error).or(last_error)
 }
 
-/// Returns whether a certificate, secret or scheme mismatch, or an outdated version, separates
-/// this node from all of its running seeds.
+/// Returns whether a certificate, secret or scheme mismatch separates this node from all of its
+/// running seeds, or whether any seed is outdated and may thus be in a cluster that cannot answer.
 ///
 /// Returns `None` if no seed is known to be running. Silence does not prove that the seeds which
 /// refused this node earlier are gone.
 pub(crate) fn fails_authentication(core: &Core, machine: &Membership) -> Option<bool> {
+    let is_outdated = |peer: &Peer| {
+        let view = peer.view();
+        let last_error = view.failure.last_error.as_ref().filter(|_| view.link.up_since.is_none());
+        last_error.is_some_and(|error| error.code() == Code::LinkOutdatedPeer)
+    };
+    if machine.known_elsewhere().any(|seed| core.peers.view(seed, is_outdated) == Some(true)) {
+        return Some(true);
+    }
     // Seeds ignore a node with a client certificate, even if there is a link.
     let is_client = core.client_only_reason(core.address()).is_some();
     let is_refused = |peer: &Peer| {
@@ -175,10 +183,7 @@ pub(crate) fn fails_authentication(core: &Core, machine: &Membership) -> Option<
                 // schemes.
                 let is_other_scheme = kind == LinkErrorKind::TlsMismatch
                     && !differs_only_in_scheme(core.address(), &peer.address);
-                let last_error = view.failure.last_error.as_ref();
-                let is_outdated =
-                    last_error.is_some_and(|error| error.code() == Code::LinkOutdatedPeer);
-                (kind.is_authentication() || is_other_scheme || is_outdated).then_some(true)
+                (kind.is_authentication() || is_other_scheme).then_some(true)
             }
         }
     };
