@@ -19,11 +19,12 @@ pub(super) struct Variable<'a> {
 }
 
 impl<'a> Variable<'a> {
-    /// Returns the value as a secret. The path of a file is refused, because anyone can guess it.
+    /// Returns the value as a secret. A path is refused, because anyone can guess it. The file
+    /// may be missing, so an existing directory other than the root suffices.
     pub(super) fn secret(self) -> Result<&'a str, String> {
         let Self { prefix, name, value } = self;
-        if Path::new(value).exists() {
-            return Err(format!("the value is the path of a file; use {prefix}{name}_FILE"));
+        if Path::new(value).ancestors().any(|path| path.parent().is_some() && path.exists()) {
+            return Err(format!("the value is a path; use {prefix}{name}_FILE for a file"));
         }
         Ok(value)
     }

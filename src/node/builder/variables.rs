@@ -562,8 +562,11 @@ mod tests {
     #[test]
     fn path_of_a_file_is_not_used_as_a_secret() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let error = builder(&[("SHOP_SECRET", file.path().to_str().unwrap())]).unwrap_err();
-        assert!(error.contains("SHOP_SECRET_FILE"), "{error}");
+        let unmounted = file.path().with_extension("missing").join("secret");
+        for path in [file.path(), &unmounted] {
+            let error = builder(&[("SHOP_SECRET", path.to_str().unwrap())]).unwrap_err();
+            assert!(error.contains("SHOP_SECRET_FILE"), "{error}");
+        }
         assert!(builder(&[("SHOP_SECRET", "/k3+yRZzQv1c0bX8m2Jt5w==")]).is_ok());
     }
 
