@@ -247,6 +247,7 @@ impl Negotiation {
     }
 
     /// Returns whether the peer lists the message type `M`, or `None` if the list is not known yet.
+    #[cfg(feature = "postgres")]
     pub(crate) fn lists<M: RemoteMessage>(&self) -> Option<bool> {
         self.lists_any(encodings::<M>())
     }
