@@ -200,7 +200,8 @@ mod postgres {
             }
             let journal = node.journal::<u64>("numbers", &store).unwrap();
             let log = || fs::read_to_string(server.socket().with_file_name("log")).unwrap();
-            let calls = || ["tellwire.entities", "write_3("].map(|sql| log().matches(sql).count());
+            let calls =
+                || ["tellwire.entities", "tellwire.write_"].map(|sql| log().matches(sql).count());
             server.crash().unwrap();
             while carts.probe().await.is_ok() {}
             let before = calls();
@@ -230,7 +231,8 @@ mod postgres {
             server.start_again().unwrap();
             assert_eq!(reads.join_all().await.into_iter().sum::<usize>(), usize::from(KEYS));
             let [queries, commits] = [0, 1].map(|kind| calls()[kind] - before[kind]);
-            assert!(queries < 50 && commits < 20, "{queries} queries and {commits} commits");
+            assert!((1..50).contains(&queries), "{queries} queries");
+            assert!((1..20).contains(&commits), "{commits} commits");
         });
     }
 }
