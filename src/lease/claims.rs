@@ -13,7 +13,7 @@ pub(crate) trait Claims: Send + Sync + 'static {
     /// they are afterwards. The names must be in ascending order, in which rows are locked.
     ///
     /// A successful claim always changes the version. It makes the lease last for `duration`, but
-    /// does not shorten it below [`TTL`](super::TTL), on which an earlier release relies.
+    /// does not shorten it below [`TTL`](super::TTL), for which an earlier renewal may have asked.
     ///
     /// If the first lease is overdue, a read fails while the backend would refuse a renewal.
     async fn claim(

@@ -5,8 +5,8 @@
 //! next renewal is overdue. A holder that reaches the database therefore keeps its lease.
 //!
 //! The watch outlasts the holder's reliance on its last renewal, so safety does not depend on the
-//! database's clock. The expiry protects only an earlier release, which relies on a renewal for
-//! longer.
+//! database's clock. The expiry lets a cluster without a roster keep its lease with less frequent
+//! renewals.
 
 use std::time::{Duration, Instant};
 
@@ -125,7 +125,7 @@ mod tests {
     fn only_answered_time_after_a_due_renewal_counts() {
         assert_eq!(end(|ms| (!(3_000..20_000).contains(&ms)).then_some((0, 0))), Some(24_000));
         assert_eq!(end(|ms| (ms % 2_000 < 1_250).then_some((0, 0))), Some(12_500));
-        // An earlier release has renewed for 15 s, and the database fails before the next renewal.
+        // The holder has renewed for 15 s, and the database fails before the next renewal.
         let outage = |ms: u64| (!(5_000..30_000).contains(&ms)).then_some(ms);
         assert_eq!(end(|ms| Some((0, 15_000_u64.saturating_sub(outage(ms)?)))), Some(35_500));
     }
