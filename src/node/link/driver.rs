@@ -233,6 +233,7 @@ impl Driver {
         if was_active && error.code() == Code::LinkOutdatedPeer {
             let node = self.peer.gate().peer.clone();
             if let Some(node) = node {
+                outdated::remember(&self.peer, node.uid());
                 return self.refuse_outdated(link, node.uid());
             }
         }

@@ -169,14 +169,10 @@ impl Reporter<'_> {
         self.raise_alarm(host, None, error);
     }
 
-    /// Reports that this node has refused an incarnation whose version is too old, and remembers
-    /// the incarnation. `host` is the source of an inbound link.
+    /// Reports that this node has refused an incarnation whose version is too old. `host` is the
+    /// source of an inbound link.
     pub(super) fn outdated(&self, host: &str, uid: Uid, error: &LinkError) {
-        {
-            let mut view = self.peer.view();
-            view.identity.outdated_uid = Some(uid);
-            view.failure.incompatibility = Some(error.to_string());
-        }
+        self.peer.view().failure.incompatibility = Some(error.to_string());
         self.raise_alarm(host, Some(uid), error);
     }
 

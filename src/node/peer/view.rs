@@ -55,8 +55,8 @@ pub(crate) struct PeerIdentity {
     /// Another incarnation that claimed the address while the known incarnation still answered, and
     /// is therefore not a restart.
     pub(crate) conflicting_uid: Option<Uid>,
-    /// The incarnation that was refused because its version is too old.
-    pub(crate) outdated_uid: Option<Uid>,
+    /// The incarnation whose list of codecs was outdated, and the end of its refusal.
+    pub(crate) outdated_until: Option<(Uid, Instant)>,
     /// Whether a member at this address has been downed or removed.
     pub(crate) has_had_member: bool,
     /// When the peer last reported that another node has this node's address.
