@@ -18,7 +18,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 pub use strsim::osa_distance as distance;
 
 #[doc(hidden)]
-pub use self::text::{MalformedText, decode_text};
+pub use self::text::{MalformedText, decode_text, decode_text_lossy};
 
 /// The serialized format of a setting's values.
 pub trait ValueFormat<T> {

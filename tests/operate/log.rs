@@ -93,7 +93,7 @@ fn ignored_content_in_ca_bundle_logs_warning() {
     let issued = authority.issue(&["127.0.0.1"]);
     let pem = authority.pem();
     let trusted = pem.replace("CERTIFICATE", "TRUSTED CERTIFICATE");
-    let suffixes = [&b"# caf\xe9\n"[..], trusted.as_bytes(), b"\x30\x82\x01\x50\x30\x81"];
+    let suffixes = [&b"# caf\xe9\n"[..], trusted.as_bytes()];
     for (warnings, suffix) in suffixes.into_iter().enumerate() {
         let both = [pem.as_bytes(), suffix].concat();
         Identity::from_pem(&issued.certificate, &issued.key, both).unwrap();

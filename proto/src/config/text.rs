@@ -21,6 +21,13 @@ pub fn decode_text(bytes: &[u8]) -> Result<Cow<'_, str>, MalformedText> {
     Ok(text)
 }
 
+/// Decodes a file like [`decode_text`], but replaces what is malformed. This function is for ASCII
+/// formats, whose parsers refuse a replacement character unless it is in a comment.
+#[must_use]
+pub fn decode_text_lossy(bytes: &[u8]) -> Cow<'_, str> {
+    encoding_rs::UTF_8.decode(bytes).0
+}
+
 impl From<MalformedText> for io::Error {
     fn from(error: MalformedText) -> Self {
         Self::new(io::ErrorKind::InvalidData, error)

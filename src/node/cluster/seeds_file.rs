@@ -6,7 +6,7 @@ use std::io::Read;
 use std::path::PathBuf;
 
 use crate::address::Address;
-use crate::config::decode_text;
+use crate::config::decode_text_lossy;
 use crate::node::cluster::seeds::{SeedError, SeedRules, add_seed, split_seeds};
 
 /// A text file of seeds, with the rules for validating the seeds.
@@ -58,7 +58,7 @@ impl SeedsFile {
         if bytes.len() as u64 > MAX_FILE_BYTES {
             return Err(format!("larger than {MAX_FILE_BYTES} bytes"));
         }
-        Ok(decode_text(&bytes).map_err(|error| error.to_string())?.into_owned())
+        Ok(decode_text_lossy(&bytes).into_owned())
     }
 }
 
@@ -112,8 +112,8 @@ mod tests {
         let error = read("secret", b"213a224eed5cd0503c22b275d371e74b\n").unwrap_err();
         assert!(error.contains("line 1 is not an address") && !error.contains("213a"), "{error}");
         assert!(read("long", &[b'#'; 64 * 1024 + 1]).unwrap_err().contains("65536 bytes"));
-        let error = read("latin", b"tcp://a:1 # caf\xe9").unwrap_err();
-        assert!(error.contains("seeds-latin") && error.contains("not valid UTF-8"), "{error}");
+        let error = read("latin", b"tcp://a:1 # caf\xe9\ntcp://caf\xe9:1").unwrap_err();
+        assert!(error.contains("seeds-latin") && error.contains("line 2"), "{error}");
         let rules =
             SeedRules { own_address: "tcp://Shop@own:1".parse().unwrap(), schemes: vec!["tcp"] };
         let folder = SeedsFile { path: std::env::temp_dir(), rules };

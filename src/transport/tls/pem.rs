@@ -7,7 +7,7 @@ use rustls::pki_types::pem::{self, PemObject, SectionKind};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::certificate;
-use crate::config::decode_text;
+use crate::config::decode_text_lossy;
 use crate::files::display_path;
 
 /// The error returned when an identity cannot be loaded from the given files or bytes. A failed
@@ -162,11 +162,10 @@ pub(super) struct Blocks {
 impl Blocks {
     pub(super) fn read(contents: &Contents) -> Result<Self, IdentityError> {
         let bytes = contents.bytes.as_slice();
-        let text = match decode_text(bytes) {
-            Ok(text) => text,
-            Err(_) if bytes.first() == Some(&DER_SEQUENCE) => return Ok(Self::from_der(bytes)),
-            Err(error) => return Err(contents.malformed(&error)),
-        };
+        let text = decode_text_lossy(bytes);
+        if bytes.first() == Some(&DER_SEQUENCE) && !text.contains(BEGIN) {
+            return Ok(Self::from_der(bytes));
+        }
         if text.contains("Proc-Type: 4,ENCRYPTED") || text.contains("BEGIN ENCRYPTED PRIVATE KEY") {
             return Err(IdentityError::Encrypted { file: contents.name.clone() });
         }

@@ -88,8 +88,7 @@ fn pem_files_load_in_every_saved_form() {
     for name in ["node.pem", "node.key", "ca.pem"] {
         let text = fs::read_to_string(folder.0.join(name)).unwrap();
         folder.write(name, [b"caf\xe9\n", text.as_bytes()].concat());
-        let error = folder.identity().unwrap_err().to_string();
-        assert!(error.contains(name) && error.contains("not valid UTF-8"), "{error}");
+        assert!(folder.identity().is_ok(), "{name} with a comment in Latin-1");
         let annotated = format!("subject=CN = a node\n0 s:é\n{text}\nthe end");
         for form in [saved_forms(&text), saved_forms(&annotated)].concat() {
             folder.write(name, &form);

@@ -20,7 +20,7 @@ use x509_cert::der::{Decode, Encode};
 use super::options::{Options, UserFile};
 use super::server::Server;
 use super::verifier::{Trust, Verifier};
-use crate::config::decode_text;
+use crate::config::decode_text_lossy;
 use crate::files::display_path;
 
 /// The values of `sslmode`, from the weakest to the strictest.
@@ -164,10 +164,8 @@ impl TlsOptions {
         let chain: Vec<CertificateDer<'static>> = read_pem("sslcert", file)?;
         let file = self.key.as_ref().ok_or("`sslcert` needs `sslkey`")?;
         let bytes = fs::read(file).map_err(|error| file_error("sslkey", file, error))?;
-        let key = match decode_text(&bytes) {
-            Ok(text) => PrivateKeyDer::from_pem_slice(text.as_bytes()).ok(),
-            Err(_) => PrivateKeyDer::try_from(bytes.clone()).ok(),
-        };
+        let key = PrivateKeyDer::from_pem_slice(decode_text_lossy(&bytes).as_bytes()).ok();
+        let key = key.or_else(|| PrivateKeyDer::try_from(bytes).ok());
         let key = key.and_then(|key| self.provider.key_provider.load_private_key(key).ok());
         let key = key.ok_or_else(|| file_error("sslkey", file, UNUSABLE_KEY))?;
         // rustls also has this check, but its check rejects X.509 version 1 certificates.
@@ -235,7 +233,7 @@ fn read_pem<T: PemObject>(option: &str, file: &Path) -> Result<Vec<T>, String> {
         ErrorKind::NotFound => file_error(option, file, "the file does not exist"),
         _ => file_error(option, file, error),
     })?;
-    let text = decode_text(&bytes).map_err(|error| file_error(option, file, error))?;
+    let text = decode_text_lossy(&bytes);
     // A parse error would quote a line, and the file may also hold a key.
     let blocks: Option<Vec<T>> = T::pem_slice_iter(text.as_bytes()).map(Result::ok).collect();
     let blocks = blocks.filter(|blocks| !blocks.is_empty());
