@@ -20,7 +20,7 @@ use crate::store::{RetentionHold, Snapshot, StoreError, WriteOp, snapshot_follow
 /// with another schema hash for a type that does not declare `evolve`. The fold rebuilds its state
 /// from the records and appends a suffix to its name, or fails with
 /// [`JournalError::SnapshotSchema`] if the first records are gone. As after any change of name,
-/// [`Journal::forget`] releases the records that are kept for the unused snapshot.
+/// [`Journal::remove_follower`] releases the records that are kept for the unused snapshot.
 pub struct Fold<M, S, F> {
     journal: Journal<M>,
     name: Arc<str>,

@@ -73,8 +73,8 @@ pub(super) enum Target {
 /// [`FollowerBuilder::start`].
 ///
 /// Delivery runs in a background task, and dropping the handle does not stop the task. Delivery
-/// ends when [`stop`](Self::stop) or [`Journal::forget`](super::Journal::forget) is called, or when
-/// this node stops. Clones refer to the same follower.
+/// ends when [`stop`](Self::stop) or [`remove_follower`](super::Journal::remove_follower) is
+/// called, or when this node stops. Clones refer to the same follower.
 ///
 /// # Failures
 ///
