@@ -8,6 +8,7 @@
 //! ```
 
 use std::fmt::Display;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -32,7 +33,11 @@ pub(super) struct FollowerLease {
     follower: Arc<str>,
     holder: Holder,
     last_confirmed: Arc<Mutex<RecordStamp>>,
+    /// The registration in flight, which the store carries out even if its future is dropped.
+    registration: tokio::sync::Mutex<Option<Registration>>,
 }
+
+type Registration = Pin<Box<dyn Future<Output = Result<u64, StoreError>> + Send>>;
 
 impl FollowerLease {
     /// Creates the candidacy, or returns `None` if the store is not shared and no lease is needed.
@@ -46,7 +51,8 @@ impl FollowerLease {
         let journal = Arc::clone(journal);
         let follower = Arc::clone(follower);
         let last_confirmed = Arc::clone(&source.last_confirmed);
-        Some(Self { core, store, journal, follower, holder, last_confirmed })
+        let registration = tokio::sync::Mutex::default();
+        Some(Self { core, store, journal, follower, holder, last_confirmed, registration })
     }
 
     /// Runs `scheduler` whenever this node holds the lease, until the scheduler ends or the
@@ -106,11 +112,20 @@ impl FollowerLease {
         }
     }
 
+    /// Waits for a registration that the follower's stop has interrupted. The registration could
+    /// otherwise overtake the follower's removal, and retain the journal's records for good.
+    pub(super) async fn finish_registration(&self) {
+        let registration = self.registration.lock().await.take();
+        if let Some(registration) = registration {
+            drop(self.core.tasks.closing.run_until_cancelled(registration).await);
+        }
+    }
+
     pub(super) async fn release(&self) {
         drop(self.holder.release().await);
     }
 
-    /// Returns whether the follower's offset is missing because a node has called `forget`. A
+    /// Returns whether the follower's offset is missing because a node has removed it. A
     /// restore that loses the registration also loses the lease, which was acquired just before.
     async fn was_forgotten(&self, held: Held) -> bool {
         if self.core.tasks.cancel.is_cancelled() {
@@ -169,7 +184,14 @@ impl FollowerLease {
     async fn register(&self) -> Result<u64, StoreError> {
         let journal = Arc::clone(&self.journal);
         let follower = Arc::clone(&self.follower);
-        self.store.write_and_count(WriteOp::RegisterFollower { journal, follower }).await
+        let store = self.store.clone();
+        let write = async move {
+            store.write_and_count(WriteOp::RegisterFollower { journal, follower }).await
+        };
+        let mut in_flight = self.registration.lock().await;
+        let result = in_flight.insert(Box::pin(write)).await;
+        *in_flight = None;
+        result
     }
 }
 

@@ -198,6 +198,7 @@ impl Source {
         }
         self.save_all().await;
         if let Some(lease) = lease {
+            lease.finish_registration().await;
             lease.release().await;
         }
     }

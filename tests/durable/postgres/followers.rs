@@ -300,6 +300,30 @@ async fn fold_and_forget_work_across_nodes() {
     assert!(!within("the follower to stop", follower.when_confirmed(1)).await);
 }
 
+/// A follower that came back would keep `Retention::UntilConfirmed` from deleting any record.
+#[tokio::test]
+async fn follower_removed_during_its_registration_stays_removed() {
+    let (Some(server), Some(url)) = (server(), database()) else { return };
+    let run = |sql: &str| server.run(&url, sql).unwrap();
+    let (node, journal) = numbers(&url).await;
+    journal.append(&1).await.unwrap();
+    run("CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS \
+        'BEGIN PERFORM pg_sleep(2); RETURN NULL; END'; \
+        CREATE TRIGGER slow AFTER INSERT ON tellwire.confirmed \
+        FOR EACH ROW EXECUTE FUNCTION slow()");
+    let registering = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() \
+        AND state = 'active' AND query LIKE '%tellwire.follow_%' AND pid <> pg_backend_pid()";
+
+    let follower = journal.follow(&node.resolve("/user/absent").unwrap()).start().unwrap();
+    until("the registration to begin", || {
+        run(registering) != "0" || run("SELECT count(*) FROM tellwire.confirmed") != "0"
+    })
+    .await;
+    assert_eq!(journal.remove_follower(follower.name()).await, Ok(true));
+    until("the registration to end", || run(registering) == "0").await;
+    assert_eq!(run("SELECT count(*) FROM tellwire.confirmed"), "0");
+}
+
 #[tokio::test]
 async fn standby_takes_over_follower_when_active_node_dies() {
     let Some(url) = database() else { return };
