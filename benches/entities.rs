@@ -204,7 +204,7 @@ async fn leave(entities: u64) -> Result<(Duration, Duration), BoxError> {
         state.extend((state.len() as u64..size).map(|_| 'x'));
         cx.reply(&(state.len() as u64))
     };
-    let host = |node: &Node| node.entities_with("text", String::new(), grow).start();
+    let host = |node: &Node| node.entities_with("text", String::new(), grow).in_memory().start();
     let leaving = host(&first)?;
     let timeout = Duration::from_secs(30);
     let asks = |node: &Node, keys: Range<u64>, size: u64| {
@@ -269,7 +269,7 @@ async fn add(sum: &mut u64, number: u64, cx: &mut Context) {
 }
 
 async fn host(node: &Node) -> Result<Entities, BoxError> {
-    let host = node.entities_with("sum", 0_u64, add).start()?;
+    let host = node.entities_with("sum", 0_u64, add).in_memory().start()?;
     let _: u64 = node.entity("sum", "first").ask(&0_u64, Duration::from_secs(10)).await?;
     Ok(host)
 }

@@ -172,7 +172,7 @@ async fn run_host(game: &str) -> Result<(), Failure> {
         }
         cx.reply(purse)
     };
-    node.entities_with("hero", Purse::default(), find).start()?;
+    node.entities_with("hero", Purse::default(), find).in_memory().start()?;
     tokio::io::copy(&mut tokio::io::stdin(), &mut tokio::io::sink()).await?;
     node.shutdown(TIMEOUT).await;
     Ok(())

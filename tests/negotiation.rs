@@ -290,7 +290,8 @@ async fn entity_state_is_converted_to_each_builds_version() {
         item.seq += number;
         cx.reply(&format!("{} {}", item.seq, item.note))
     };
-    let start_on_ada = || ada.entities_with("item", old::Item { seq: 0 }, add_old).start().unwrap();
+    let start_on_ada =
+        || ada.entities_with("item", old::Item { seq: 0 }, add_old).in_memory().start().unwrap();
     let assert_all_reply = async |expected: &str| {
         for key in 0..50 {
             let reply = ada.entity("item", &key.to_string()).ask(&1_u64, common::LONG).await;
@@ -300,7 +301,7 @@ async fn entity_state_is_converted_to_each_builds_version() {
     let before = start_on_ada();
     assert_all_reply("1 before").await;
     let first = new::Item { seq: 0, count: 0, note: "new".to_owned() };
-    let after = bob.entities_with("item", first, add_new).start().unwrap();
+    let after = bob.entities_with("item", first, add_new).in_memory().start().unwrap();
     until("some shards to move", || !after.shards().is_empty()).await;
     before.stop(common::LONG).await;
     assert_all_reply("2 old").await;
@@ -535,8 +536,10 @@ async fn entities_move_between_builds_with_different_state_versions() {
         item.seq += seq;
         cx.reply(&item.seq)
     };
-    let start_new = || ada.entities_with("item", new_item(0), add_new).shards(16).start().unwrap();
-    let start_old = || bob.entities_with("item", old_item(0), add_old).shards(16).start().unwrap();
+    let start_new =
+        || ada.entities_with("item", new_item(0), add_new).in_memory().shards(16).start().unwrap();
+    let start_old =
+        || bob.entities_with("item", old_item(0), add_old).in_memory().shards(16).start().unwrap();
     let mut current = start_old();
     for round in 1..=4 {
         for key in 0..KEYS {

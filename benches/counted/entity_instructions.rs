@@ -19,7 +19,7 @@ async fn main() -> Result<(), BoxError> {
     let store = Store::connect(&server.database()?).await?;
     let node = Node::builder("Bench").listen("tcp://127.0.0.1:0").single_node().start().await?;
     let counters = node.entities_with("counter", 0_u64, add);
-    if mode == "memory" { counters } else { counters.persist_in(&store) }.start()?;
+    if mode == "memory" { counters.in_memory() } else { counters.persist_in(&store) }.start()?;
     let mut callers = JoinSet::new();
     for key in 0..256 {
         callers.spawn(call(node.entity("counter", &key.to_string()), rounds, mode == "once"));

@@ -24,7 +24,7 @@ struct Usage {
 /// Starts `count` entities without a store, and then one timer in each.
 pub(crate) async fn run(count: u64) -> Result<(), BoxError> {
     let node = node(None).await?;
-    let host = node.entities_with("sleeper", 0_u64, handle).start()?;
+    let host = node.entities_with("sleeper", 0_u64, handle).in_memory().start()?;
     wait_for_shards(&host).await?;
     let empty = Usage::measure().await;
     send_to_all(&node, count, NO_TIMER).await?;

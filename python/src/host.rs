@@ -4,8 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use pyo3::prelude::*;
 use tellwire::bindings::{
-    ContextExt, EncodedEntity, EncodedState, EntitiesBuilderExt, Received, entities_encoded,
-    tasks_encoded,
+    EncodedEntity, EncodedState, EntitiesBuilderExt, Received, entities_encoded, tasks_encoded,
 };
 use tellwire::entity::{Entities, EntitiesBuilder, MessageOrigin, PendingMessage};
 use tellwire::membership::Phase;
@@ -41,7 +40,6 @@ pub(crate) struct KindOptions {
     keep_replies: Option<Duration>,
     max_state_bytes: Option<usize>,
     stop_timeout: Option<Duration>,
-    expects_limit: bool,
 }
 
 /// A kind that has been started on a node. The handle keeps the kind's store open.
@@ -54,8 +52,6 @@ struct Bridge {
     converter: Converter,
     state_names: Vec<String>,
     index_names: Vec<String>,
-    /// Whether the kind declares a limit for its tasks.
-    expects_limit: bool,
 }
 
 /// The fields of `tellwire.PendingMessage`.
@@ -78,8 +74,8 @@ pub(crate) fn start_kind(
 ) -> PyResult<(Hosting, Conversions)> {
     let (converter, conversions) = Converter::new();
     let state_names = options.state_names.clone();
-    let (index_names, expects_limit) = (options.index_names.clone(), options.expects_limit);
-    let bridge = Bridge { mailbox, converter, state_names, index_names, expects_limit };
+    let index_names = options.index_names.clone();
+    let bridge = Bridge { mailbox, converter, state_names, index_names };
     let entities = if options.state_names.is_empty() {
         start(tasks_encoded(node, &options.name, wire_names, bridge), options)?
     } else {
@@ -117,9 +113,10 @@ fn start(
             builder.collection_encoded::<u64>(&name)
         };
     }
-    if let Some(store) = options.store {
-        builder = builder.persist_in(store.get().get()?);
-    }
+    builder = match options.store {
+        Some(store) => builder.persist_in(store.get().get()?),
+        None => builder.in_memory(),
+    };
     if let Some((first, max)) = options.retry_delay {
         builder = builder.retry_delay(first, max);
     }
@@ -135,9 +132,6 @@ impl EncodedEntity for Bridge {
         message: Received,
         cx: &mut Context,
     ) -> Result<(), String> {
-        if self.expects_limit {
-            cx.expect_limit();
-        }
         run_turn(&self.mailbox, state, message, cx).await
     }
 

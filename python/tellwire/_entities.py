@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 from tellwire import _native
 from tellwire._actor import Actor, ActorOptions
+from tellwire._attributes import ClassWatch, SharedAttributes, UndeclaredAttributes
 from tellwire._calls import Call
 from tellwire._collections import Collection, declaration_of
 from tellwire._errors import Error, MessageError, describe
@@ -34,6 +35,7 @@ from tellwire._times import duration
 from tellwire._tracing import Headers, Tracing
 from tellwire._trees import Encoded
 from tellwire._turn_context import (
+    AFTER_FORGET,
     EntityContext,
     Refuse,
     TaskContext,
@@ -73,6 +75,7 @@ class KindOptions:
     readable: bool = False
     max_state_bytes: int | None = None
     editable: bool = False
+    is_in_memory: bool = False
     limit: LimitFunction | None = None
     stop_timeout: Seconds | None = None
 
@@ -230,22 +233,18 @@ class EntityKind(HostedKind):
         if any(each.state_type != state_type for each in self.handlers):
             raise MessageError(f"{self.handler_name}: all handlers must take the same state class")
         self.states = StateClass(state_type, upgrades, indexes, local_names)
+        if kind.store is None and not kind.is_in_memory:
+            raise Error(
+                f"the states of `{kind.name}` would not be stored; give the node a `database`, "
+                "pass `store`, or pass `store=False` if they may be lost when their hosts stop"
+            )
         for collection in collections:
             self.collections[collection] = StoredClass(
                 collection.value_type, upgrades, local_names, noun="row"
             )
-        self._overlooked_collections: set[str] = set()
-
-    def warn_of_overlooked_rows(self, collection: str, error: str) -> None:
-        """Log once per collection. The node's diagnostic covers the later turns."""
-        if collection not in self._overlooked_collections:
-            self._overlooked_collections.add(collection)
-            text = (
-                "a turn of `%s` has ignored rows of `%s` that cannot be decoded (%s); "
-                "call `list(strict=True)`, or read the page's `undecodable`"
-            )
-            extra = {"tellwire_kind": self.kind.name, "tellwire_collection": collection}
-            _logger.warning(text, self.kind.name, collection, error, extra=extra)
+        stored = (self.states, *self.collections.values())
+        shared = {each: None for values in stored for each in values.shared_attributes}
+        self.shared_attributes: list[SharedAttributes] = list(shared)
 
 
 class _TurnCall(Call):
@@ -310,8 +309,8 @@ class _TurnCall(Call):
         limit = max(_MAX_STREAMS, self._kind.options.concurrency)
         if isinstance(reply, GENERATORS) and len(self._kind.streams) >= limit:
             raise Error(f"too many open streams of this kind (limit {limit}); raise `concurrency`")
-        if self._turn.stored and self.letter.is_ask:
-            # An outcome that cannot be decoded would fail its continuation forever.
+        if self._kind.store is not None and self.letter.is_ask:
+            # A stored reply that cannot be decoded would fail its continuation or its retries.
             for message in filter(kind_of_value, leaves(reply)):
                 encode_checked(message)
         # Rust sends the reply after the commit.
@@ -352,7 +351,7 @@ class _TurnCall(Call):
 class _EntityCall(_TurnCall):
     """The turn of an entity."""
 
-    __slots__ = ("_encoded", "_is_new", "_state", "_stored", "_unknown")
+    __slots__ = ("_attributes", "_encoded", "_is_new", "_state", "_stored", "_unknown", "_watch")
 
     _kind: EntityKind
     context: EntityContext
@@ -360,23 +359,31 @@ class _EntityCall(_TurnCall):
 
     def load(self, message: object) -> None:
         """Decode the state, and set the arguments."""
+        self._watch = ClassWatch(self._kind.shared_attributes)
         states, stored = self._kind.states, self._turn.state
         is_new = self._is_new = stored == _NEW_ENTITY
         self._state = states.new() if is_new else states.decode(stored)
+        self._attributes = (UndeclaredAttributes if is_new else states.attributes_of)(self._state)
+        stored = stored if is_new else states.migrate(stored)
         self._stored = states.initial if is_new else stored
         self._encoded = encode(self._state)
         differs = stored[0] == self._encoded[0] and stored != self._encoded
         self._unknown = UnknownFields(self._state, stored, self._encoded) if differs else None
-        if self._unknown and self._kind.collections:
+        if self._unknown:
             self.context._turn_objects().add(self._unknown)
         self.arguments = (self._state, message, self.context)[: 2 + self.handler.wants_context]
 
     def complete(self, result: object) -> bool:
+        if self.context._has_added_after_forget:
+            raise Error(AFTER_FORGET)
         states, call = self._kind.states, self._kind.handler_threads.call
         before, self._encoded = self._encoded, encode(self._state)
         after, objects = self._encoded, self.context._objects
-        if self._unknown or (objects and objects.has_unknown_fields):
+        self._watch.check()
+        call(states.check_unstored, self._state, self._attributes, after)
+        if objects and (self._unknown or objects.has_unknown_fields):
             after = call(states.restore, self._unknown, self._state, after, objects)
+            call(objects.check)
         # An upgrade alone is not stored, so that the previous version can still load the state.
         is_upgraded = self._stored[0] != before[0]
         changed = None if after == (before if is_upgraded else self._stored) else after
@@ -385,16 +392,16 @@ class _EntityCall(_TurnCall):
             changed = after
         is_checked = changed is not None or self._encoded != before
         values = call(states.check, self._state, before, self._encoded) if is_checked else []
-        return self._commit(result, changed, values if changed else [])
+        if is_stream := self._commit(result, changed, values if changed else []):
+            self._watch = ClassWatch(self._kind.shared_attributes)
+        return is_stream
 
-    def _commit(self, reply: object, state: Encoded | None, index_values: list[list[str]]) -> bool:
-        for collection, rows in self.context._rows.items():
-            if rows._overlooked.pages:
-                self._kind.warn_of_overlooked_rows(collection.name, rows._overlooked.error)
-                self._turn.report_overlooked_rows(collection.name)
-        return super()._commit(reply, state, index_values)
+    def fail(self, error: BaseException) -> None:
+        self._watch.undo()
+        super().fail(error)
 
     def finish(self) -> None:
+        self._watch.check()
         if encode(self._state) != self._encoded:
             reject_late_change()
         super().finish()

@@ -86,8 +86,8 @@ class HostingMethods(ABC):
             kind: The name of the kind, or its `EntityType`.
             store: Where the states and reminders are persisted: a URL as for `database`, the path of a
                 file on the only host, or `:memory:` for tests. The default is the node's
-                `database`. Without either, or with `False`, the states move between hosts, but
-                are lost in a crash.
+                `database`. With `False`, the states are kept only in memory: they move between
+                hosts, but are lost in a crash or when the last host stops.
             idle_after: The time, in seconds, after which an idle entity leaves memory. The default
                 is two minutes with a store, and never without.
             role: The role that a member needs in order to host the entities.
@@ -114,7 +114,8 @@ class HostingMethods(ABC):
         Raises:
             MessageError: The handler's signature or its state class is invalid.
             StartError: The node is running, and the store cannot be opened.
-            Error: The node is a client, or is running and already hosts the kind.
+            Error: The node is a client, has no `database` for a kind without `store`, or is running
+                and already hosts the kind.
         """
         declared = entity_types(kind)
         options = KindOptions(
@@ -130,6 +131,7 @@ class HostingMethods(ABC):
             readable,
             max_state_bytes,
             editable,
+            is_in_memory=store is False,
         )
         names = caller_locals()
         return self._host(

@@ -43,6 +43,11 @@ if TYPE_CHECKING:
 
 R = TypeVar("R")
 
+AFTER_FORGET = (
+    "cannot add a row or a reminder after `forget`; to start over, reset the state and `clear` the "
+    "collections instead"
+)
+
 
 class Reminder(NamedTuple):
     """The delivery details of a reminder, a post, a request or a continuation."""
@@ -162,6 +167,8 @@ class EntityContext(TurnContext):
     message. An effect that exceeds a limit fails the turn when the handler returns.
     """
 
+    _is_forgetting = False
+    _has_added_after_forget = False
     _started_tasks: Counter[str] | None = None
     _rows: Mapping[Collection[Any, Any], Rows[Any, Any]] = MappingProxyType({})
     _objects: TurnObjects | None = None
@@ -189,7 +196,7 @@ class EntityContext(TurnContext):
             if values is None:
                 text = f"the kind has no collection `{collection.name}` with these types; "
                 raise Error(text + "pass it to `Node.entities` in `collections`")
-            rows = Rows(collection, values, self._open_turn, self._turn_objects())
+            rows = Rows(collection, values, self._open_turn, self._turn_objects(), self._check_kept)
             self._rows = {**self._rows, collection: rows}
         return self._rows[collection]
 
@@ -214,6 +221,7 @@ class EntityContext(TurnContext):
             MessageError: The entity does not accept the message.
             ValueError: The schedule is invalid.
         """
+        self._check_kept()
         own, schedule = self._own(message), _schedule(after, at, every, cron, zone)
         self._durable("reminders").append(Effect.set_reminder(name, schedule, own))
 
@@ -322,10 +330,17 @@ class EntityContext(TurnContext):
     def forget(self) -> None:
         """Stop the entity after the current message, and delete its state, rows and reminders.
 
-        This includes the changes and the reminders of the current turn. To start over with new
-        rows, use `Rows.clear` instead.
+        This includes the changes of the current turn. The turn fails if it puts a row or sets a
+        reminder after this call; to start over with new rows, use `Rows.clear` instead.
         """
         self._open_effects().append(Effect.forget())
+        self._is_forgetting = True
+
+    def _check_kept(self) -> None:
+        """Fail the turn if `forget` would delete a new row or reminder."""
+        if self._is_forgetting:
+            self._has_added_after_forget = True
+            raise Error(AFTER_FORGET)
 
     def _declared_limit(self, declared: Types, message: object) -> Limit | None:
         function = declared.limit or self._actor.node._task_limit(declared.kind)

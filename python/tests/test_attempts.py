@@ -249,7 +249,7 @@ async def test_turns_share_no_context_variables_and_failures_name_their_work(cap
 
     async with testing.cluster(1) as (node,):
         for handler in (blocking, awaiting):
-            kind = node.entities(handler.__name__, concurrency=2)(handler)
+            kind = node.entities(handler.__name__, store=False, concurrency=2)(handler)
             asks = [node.entity(kind, str(key)).ask(Job(str(key)), timeout=60) for key in range(20)]
             assert all(await asyncio.gather(*asks))
             with pytest.raises(tellwire.ActorFailed):
@@ -275,7 +275,7 @@ async def test_stream_keeps_the_context_of_its_turn_and_threads_start_without_on
 
     async with testing.cluster(1) as (node,):
         for handler, expected in ((blocking, "none ada"), (awaiting, "starter ada")):
-            entity = node.entity(node.entities(handler.__name__)(handler), "key")
+            entity = node.entity(node.entities(handler.__name__, store=False)(handler), "key")
             assert [item async for item in entity.ask_stream(Job("ada"), timeout=60)] == [expected]
 
 
@@ -342,7 +342,9 @@ async def test_stream_continues_the_trace(exporter, is_async, is_entity) -> None
     async with testing.cluster(1) as (node,):
         if is_entity:
             handler = "turn words"
-            target = node.entity(node.entities("words")(turn_async if is_async else turn), "key")
+            target = node.entity(
+                node.entities("words", store=False)(turn_async if is_async else turn), "key"
+            )
         else:
             handler = "receive /user/words"
             node.actor("/user/words")(words_async if is_async else words)

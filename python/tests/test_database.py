@@ -94,7 +94,7 @@ async def test_empty_variable_keeps_the_database(
 async def test_variable_that_is_set_after_the_node_is_created_is_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    node = shop(None, env="SHOP")
+    node = shop(None, ":memory:", env="SHOP")
     monkeypatch.setenv("SHOP_DATABASE", f"file:{tmp_path}/shop.db")
     with pytest.raises(tellwire.StartError, match="set SHOP_DATABASE before"):
         await node.start()

@@ -54,7 +54,10 @@ async def test_decorated_functions_are_handles_and_stay_callable() -> None:
         else:
             (state.cents,) = cx.outcome(double)
 
-    first, second = node.entities("first")(deposit), node.entities("second")(deposit)
+    first, second = (
+        node.entities("first", store=False)(deposit),
+        node.entities("second", store=False)(deposit),
+    )
     assert (first.kind, second.kind, double(Pay(2))) == ("first", "second", [4])
     assert inspect.iscoroutinefunction(first)
     async with testing.isolated(node, clock=clock):
@@ -73,7 +76,7 @@ def test_handler_must_match_its_handle() -> None:
     node = tellwire.Node("Handles")
     for handle in (tellwire.EntityType[Paid, Pay, None], tellwire.EntityType[Account, Paid, None]):
         with pytest.raises(tellwire.MessageError, match="does not match the handle"):
-            node.entities(handle("account"))(deposit)
+            node.entities(handle("account"), store=False)(deposit)
 
 
 async def test_partial_is_a_handler() -> None:
@@ -81,7 +84,7 @@ async def test_partial_is_a_handler() -> None:
         return factor * pay.cents + fee
 
     async with testing.cluster(1) as (node,):
-        fees = node.entities("fees")(functools.partial(add, 1, factor=10))
+        fees = node.entities("fees", store=False)(functools.partial(add, 1, factor=10))
         assert await node.entity(fees, "ada").ask(Pay(2), timeout=60) == 21
 
 

@@ -79,11 +79,11 @@ def test_states_and_queued_tells_move_when_a_host_leaves() -> None:
 
     async def main() -> None:
         async with testing.cluster(2) as (a, b):
-            b.entities("cart")(add)
+            b.entities("cart", store=False)(add)
             carts = [a.entity("cart", str(key)) for key in range(10)]
             for number in range(200):
                 if number == 100:
-                    a.entities("cart")(add)
+                    a.entities("cart", store=False)(add)
                 for entity in carts:
                     await entity.send(Text(f"{number:03}"))
             await b.shutdown()
@@ -122,6 +122,8 @@ def test_invalid_entity_declarations_are_rejected(tmp_path: Path) -> None:
         node.entities("cart")(no_defaults)
     with pytest.raises(tellwire.MessageError, match="state: Cart, message: Text"):
         node.entities("cart")(no_state)
+    with pytest.raises(tellwire.Error, match="store=False"):
+        node.entities("cart")(cart)
     with pytest.raises(tellwire.Error, match="a client cannot host entities"):
         tellwire.Node("Shop", client=True).entities("cart")
     node.entities("cart", store=tmp_path)(cart)
@@ -130,7 +132,7 @@ def test_invalid_entity_declarations_are_rejected(tmp_path: Path) -> None:
 
     async def remind_without_store() -> None:
         async with testing.cluster(1) as (host,):
-            host.entities("cart")(cart)
+            host.entities("cart", store=False)(cart)
             await host.entity("cart", "ada").ask(Command("remind", "gift"), timeout=30)
 
     with pytest.raises(tellwire.ActorFailed, match="reminders require a store"):

@@ -65,7 +65,7 @@ async def test_overloaded_handler_answers_most_of_what_it_handles(target: str, l
         handled.add(job.tenant)
         time.sleep(0.05)
 
-    @node.entities("entity")
+    @node.entities("entity", store=False)
     async def entity(_: Started, job: Job) -> None:
         await actor(job)
 

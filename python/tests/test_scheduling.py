@@ -32,7 +32,7 @@ async def test_streams_leave_the_slots_of_a_kind_to_turns(is_async):
         await asyncio.to_thread(finish.wait, TIMEOUT)
 
     async with testing.cluster(1) as (node,):
-        node.entities("cart", concurrency=1)(watch if is_async else watch_blocking)
+        node.entities("cart", store=False, concurrency=1)(watch if is_async else watch_blocking)
         streams = [
             node.entity("cart", str(key)).ask_stream(Text(""), timeout=30) for key in range(9)
         ]
@@ -56,7 +56,7 @@ async def test_self_ask_fails_at_once_but_a_background_task_may_ask():
         cx.node.resolve(cx.path).ask_blocking(text, timeout=None)
 
     async with testing.cluster(1) as (node,):
-        node.entities("cart")(ask_own_entity)
+        node.entities("cart", store=False)(ask_own_entity)
         node.spawn("/user/own", ask_own_actor)
         for target in (node.entity("cart", "ada"), node.resolve("/user/own")):
             with pytest.raises(tellwire.ActorFailed, match="cannot ask itself"):
@@ -92,7 +92,7 @@ async def test_stream_beyond_the_limit_is_refused_until_another_ends(monkeypatch
         await finish.wait()
 
     async with testing.cluster(1) as (node,):
-        node.entities("cart", concurrency=1)(watch)
+        node.entities("cart", store=False, concurrency=1)(watch)
         ada = node.entity("cart", "ada")
         streams = [ada.ask_stream(Text(""), timeout=30) for _ in range(2)]
         assert await asyncio.gather(*map(anext, streams)) == [1, 1]
@@ -103,7 +103,7 @@ async def test_stream_beyond_the_limit_is_refused_until_another_ends(monkeypatch
         assert [item async for item in ada.ask_stream(Text(""), timeout=30)] == [1]
 
 
-@pytest.mark.parametrize("store", [None, ":memory:"])
+@pytest.mark.parametrize("store", [False, ":memory:"])
 async def test_timeout_ends_running_and_queued_turns_of_a_blocked_thread(store):
     release = threading.Event()
 
@@ -144,7 +144,7 @@ def probed_node():
 def hanging_node(**options):
     node, release = probed_node(), threading.Event()
 
-    @node.entities("cart", **options)
+    @node.entities("cart", store=False, **options)
     def hang(state: Cart, _: Text) -> None:
         release.wait()
 

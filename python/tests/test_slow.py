@@ -104,7 +104,7 @@ async def test_probes_fail_at_the_limit_of_stuck_coroutines(monkeypatch) -> None
     monkeypatch.setattr(_stalls, "_MAX_STUCK_COROUTINES", 0)
     stubborn, node = Stubborn(), tellwire.Node("Slow", page="127.0.0.1:0", stall_timeout=1)
 
-    @node.entities("chat", timeout=1)
+    @node.entities("chat", store=False, timeout=1)
     async def chat(_: Job, job: Job) -> str:
         return await stubborn.work(job)
 

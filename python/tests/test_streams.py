@@ -183,7 +183,7 @@ def test_rust_client_calls_python_groups_and_entities(programs: Programs) -> Non
     async def check(text: Text) -> Result[int, str]:
         return Ok(len(text.body)) if text.body else Err("empty")
 
-    @node.entities("notes")
+    @node.entities("notes", store=False)
     async def notes(state: Notes, text: Text) -> int:
         state.letters += len(text.body)
         return state.letters

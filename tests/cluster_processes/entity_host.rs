@@ -17,8 +17,8 @@ impl EntityHost {
     pub(super) fn start(node: &Node) -> Self {
         let add = async |total: &mut u64, number: u64, _: &mut Context| *total += number;
         let is_enabled = env::var(super::ENTITIES).is_ok();
-        let entities =
-            is_enabled.then(|| node.entities_with("k", 0_u64, add).shards(16).start().unwrap());
+        let entities = is_enabled
+            .then(|| node.entities_with("k", 0_u64, add).in_memory().shards(16).start().unwrap());
         Self { entities, last_printed: String::new() }
     }
 

@@ -128,7 +128,7 @@ async fn first_message_that_cannot_be_decoded_is_reported_with_its_key() {
 #[tokio::test(start_paused = true)]
 async fn reply_that_cannot_be_decoded_is_reported() {
     let (_network, [rig]) = Rig::cluster().await;
-    rig.typed().start().unwrap();
+    rig.typed().in_memory().start().unwrap();
     let ask = rig.node.entity("scripted", KEY).ask::<_, String>(&script(&[]), WAIT).await;
     assert!(matches!(ask, Err(RouteAskError::Ask(AskError::Reply(_)))), "{ask:?}");
     assert!(problem(&rig.node, Code::MessageUndecodable).await.is_some());
@@ -150,7 +150,7 @@ async fn unreadable_state_is_reported_with_its_key() {
 #[tokio::test(start_paused = true)]
 async fn error_of_a_handler_is_logged_with_its_key() {
     let (_network, [rig]) = Rig::cluster().await;
-    rig.typed().start().unwrap();
+    rig.typed().in_memory().start().unwrap();
     let log = Log::start();
     rig.node.entity("scripted", KEY).send(&script(&[Error])).await.unwrap();
     sleep(SECOND).await;

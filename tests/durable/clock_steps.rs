@@ -78,7 +78,7 @@ async fn timer_at_a_time_follows_the_wall_clock_and_a_delay_does_not() {
     for is_entity in [false, true] {
         let (network, [rig]) = Rig::cluster().await;
         let _actor = (!is_entity).then(|| rig.spawn_actor());
-        rig.typed().start().unwrap();
+        rig.typed().in_memory().start().unwrap();
         let clock = network.clock(0).unwrap();
         let at = |steps| Schedule::at(clock.time() + STEP * steps);
         let timers = [
@@ -105,7 +105,7 @@ async fn cron_timer_is_not_late_after_a_suspend() {
     for is_entity in [false, true] {
         let (network, [rig]) = Rig::cluster().await;
         let _actor = (!is_entity).then(|| rig.spawn_actor());
-        rig.typed().start().unwrap();
+        rig.typed().in_memory().start().unwrap();
         let clock = network.clock(0).unwrap();
         let hour = clock.time().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs() / 3_600;
         let daily = Schedule::cron(&format!("0 {} * * *", (hour + 12) % 24), "UTC").unwrap();

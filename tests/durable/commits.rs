@@ -159,21 +159,11 @@ async fn real_store_keeps_nothing_of_failed_ask_or_failed_attempt() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn error_in_closure_keeps_state_and_effects_by_default() {
+async fn error_discards_state_effects_and_reply_of_closure() {
     let (_network, [rig]) = Rig::cluster().await;
     rig.persist(rig.closure(), &Store::in_memory()).start().unwrap();
-    assert_eq!(rig.ask(&[Apply(1), Error]).await, Err(AskError::Failed(Reason::NoReply).into()));
-    assert_eq!(rig.ask(&[Apply(2), Panic]).await, Err(AskError::Failed(Reason::Panicked).into()));
-    sleep(SECOND).await;
-    assert_eq!(rig.trace.told(), [1]);
-    rig.assert_applied(&[1]).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn rollback_on_error_discards_state_effects_and_reply_of_closure() {
-    let (_network, [rig]) = Rig::cluster().await;
-    rig.persist(rig.closure(), &Store::in_memory()).rollback_on_error().start().unwrap();
     rig.ask(&[Apply(1)]).await.unwrap();
+    assert_eq!(rig.ask(&[Apply(4), Panic]).await, Err(AskError::Failed(Reason::Panicked).into()));
     let reply = rig.step(|cx| cx.reply(&0_u64).unwrap());
     let [_, reminder] = stored_forms(&rig, &[Apply(9)]);
     assert_eq!(rig.ask(&[Apply(2), reminder, reply, Error]).await, rolled_back());
@@ -184,7 +174,7 @@ async fn rollback_on_error_discards_state_effects_and_reply_of_closure() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn failed_attempt_at_stored_message_is_rolled_back_even_in_closure() {
+async fn failed_attempt_at_stored_message_is_rolled_back_in_closure() {
     let (_network, [rig]) = Rig::cluster().await;
     rig.persist(rig.closure(), &Store::in_memory()).start().unwrap();
     for (number, failure) in [(1, Error), (2, Fail), (3, Panic)] {
@@ -217,7 +207,7 @@ async fn stored_message_whose_commit_fails_is_repeated_without_counting_an_attem
 }
 
 #[tokio::test(start_paused = true)]
-async fn tell_after_commit_waits_for_the_store() {
+async fn tell_waits_for_the_commit() {
     let (_network, rig, connection) = simulated().await;
     connection.cut();
     let ask = rig.start_ask(&[Apply(1), Note(0)]);

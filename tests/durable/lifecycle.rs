@@ -78,7 +78,7 @@ fn stores() -> [Option<Store>; 2] {
 fn host(rig: &Rig, store: Option<&Store>) -> Entities {
     match store {
         Some(store) => rig.persist(rig.typed(), store).start().unwrap(),
-        None => rig.typed().start().unwrap(),
+        None => rig.typed().in_memory().start().unwrap(),
     }
 }
 

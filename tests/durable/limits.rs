@@ -60,7 +60,7 @@ async fn errors_of<const N: usize>(
     let (_network, rig, connection) = start().await;
     let other = async |_: &mut u64, _: Script, _: &mut Context| {};
     let kind = |name| rig.node.entities_with(name, 0_u64, other).shards(16);
-    kind("in-memory").start().unwrap();
+    kind("in-memory").in_memory().start().unwrap();
     kind("elsewhere").persist_in(&Store::in_memory()).start().unwrap();
     sleep(SECOND).await;
     // Without the database, only a turn that writes nothing can succeed.
@@ -93,7 +93,7 @@ async fn stored_effects_require_an_entity_with_a_store() {
     for is_entity in [false, true] {
         let (_network, [rig]) = Rig::cluster().await;
         if is_entity {
-            rig.typed().start().unwrap();
+            rig.typed().in_memory().start().unwrap();
         } else {
             rig.spawn_actor();
         }

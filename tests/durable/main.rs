@@ -21,8 +21,10 @@ mod deploys;
 mod diagnostics;
 #[expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 mod directory;
+mod failed_turns;
 mod first_contact;
 mod fixtures;
+mod folds;
 mod followers;
 mod formats;
 mod journals;

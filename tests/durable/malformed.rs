@@ -127,9 +127,9 @@ async fn invalid_hints_neither_panic_nor_disturb_reminders() {
 async fn transfer_with_malformed_timers_is_refused() {
     let panics_before = panics();
     let (_network, [member, host]) = Rig::cluster().await;
-    let owner = member.typed().start().unwrap();
+    let owner = member.typed().in_memory().start().unwrap();
     member.ask(&[]).await.unwrap();
-    host.typed().start().unwrap();
+    host.typed().in_memory().start().unwrap();
     sleep(SECOND).await;
     let mut payloads = corruptions(&bincode(&vec![Timer::repeating(1, "every 5", 9)]));
     payloads.push(bincode(&vec![Timer { remaining: (u64::MAX, u32::MAX), ..Timer::new(1) }]));
@@ -145,9 +145,9 @@ async fn transfer_with_malformed_timers_is_refused() {
 async fn invalid_timers_become_dead_letters_and_extreme_timers_run() {
     let panics_before = panics();
     let (_network, [member, host]) = Rig::cluster().await;
-    let owner = member.typed().start().unwrap();
+    let owner = member.typed().in_memory().start().unwrap();
     member.ask(&[]).await.unwrap();
-    host.typed().start().unwrap();
+    host.typed().in_memory().start().unwrap();
     sleep(SECOND).await;
     let invalid = [
         Timer { name: String::new(), ..Timer::new(0) },

@@ -239,7 +239,7 @@ async fn unusable_store_is_a_typed_error() {
     let office = Office::start(single_node().await, &database.store());
     let id = office.park(&["a"]).await[0].id;
     let idle = async |_: &mut u64, _: u64, _: &mut Context| {};
-    let volatile = office.node.entities_with("volatile", 0, idle).start().unwrap();
+    let volatile = office.node.entities_with("volatile", 0, idle).in_memory().start().unwrap();
     assert!(matches!(volatile.parked().await, Err(PendingError::NotPersistent { .. })));
 
     database.cut();

@@ -163,7 +163,7 @@ impl Site {
             drop(cx.reply(&()));
         };
         host.spawn_with("/user/slow", 0, work).unwrap();
-        host.entities_with("room", 0, work).shards(16).start().unwrap();
+        host.entities_with("room", 0, work).in_memory().shards(16).start().unwrap();
         let stored = host.entities_with("stored", 0, work).shards(16).group_commit();
         stored.persist_in(&Store::in_memory()).start().unwrap();
         let site = Self { _network: network, host, front };

@@ -130,7 +130,10 @@ async fn requests_continuations_and_reminders_use_the_rows() {
 #[tokio::test]
 async fn entity_without_a_store_rolls_back_too() {
     let node = single_node().await;
-    node.serve_entities(Stock, "shelf", Shelf { count: 1, activations: 0 }).start().unwrap();
+    node.serve_entities(Stock, "shelf", Shelf { count: 1, activations: 0 })
+        .in_memory()
+        .start()
+        .unwrap();
     let tea = shelf(&node, "tea");
     assert!(tea.ask(&Add(100), WAIT).await.is_err());
     assert_eq!(tea.ask(&Add(2), WAIT).await, Ok(3));
@@ -141,7 +144,11 @@ async fn entities_move_with_their_queues_and_without_the_changes_of_the_stop_hoo
     let network = simulated_cluster(2, 1).await;
     let nodes = [0, 1].map(|index| network.node(index).unwrap());
     for node in &nodes {
-        node.serve_entities(Stock, "shelf", Shelf::default()).shards(16).start().unwrap();
+        node.serve_entities(Stock, "shelf", Shelf::default())
+            .in_memory()
+            .shards(16)
+            .start()
+            .unwrap();
     }
     let shelves = Vec::from_iter((0..16).map(|key| shelf(&nodes[0], &key.to_string())));
     for shelf in &shelves {

@@ -68,7 +68,8 @@ async fn wait_for_a_joining_member_leaves_time_to_drain_the_queues() {
     let site = Site::new(20).await;
     let [host] = site.cluster().await;
     let work = async |_: &mut u64, _: u64, _: &mut Context| sleep(SECOND / 10).await;
-    let kind = host.node.entities_with("worker", 0_u64, work).shards(16).start().unwrap();
+    let kind =
+        host.node.entities_with("worker", 0_u64, work).in_memory().shards(16).start().unwrap();
     let worker = host.node.entity("worker", "a");
     sleep(SECOND).await;
     worker.tell(&0_u64).unwrap();
@@ -355,7 +356,7 @@ impl Host {
             *sum += amount;
             cx.reply(sum)
         };
-        self.node.entities_with("tally", 0_u64, add).shards(16).start().unwrap();
+        self.node.entities_with("tally", 0_u64, add).in_memory().shards(16).start().unwrap();
     }
 
     /// Adds `amount` to each tally, and returns the sum of the tallies.

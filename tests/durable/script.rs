@@ -141,7 +141,7 @@ impl Trace {
         sleep((second * SECOND + SECOND / 2).saturating_sub(self.elapsed())).await;
     }
 
-    /// Returns the numbers that were sent with `tell_after_commit`.
+    /// Returns the numbers that [`Step::Apply`] has told to the listener.
     pub(crate) fn told(&self) -> Vec<u64> {
         self.told.lock().unwrap().clone()
     }
@@ -370,7 +370,7 @@ pub(crate) async fn run(
                 state.0.push(number);
                 cx.emit(&number)?;
                 cx.post(&cx.entity_of::<Scripted>(SINK), &Script(vec![Step::Push(number)]))?;
-                cx.tell_after_commit(&cx.resolve(LISTENER)?, &number)?;
+                cx.tell(&cx.resolve(LISTENER)?, &number)?;
             }
             Step::Note(note) => {
                 trace.notes.lock().unwrap().push((note, trace.elapsed()));
@@ -417,4 +417,5 @@ fn trace_of(cx: &Context) -> Arc<Trace> {
     Arc::clone(&cx.service::<Arc<Trace>>().unwrap())
 }
 
-const LISTENER: &str = "/user/listener";
+/// The path of the actor whose messages [`Trace::told`] returns.
+pub(crate) const LISTENER: &str = "/user/listener";

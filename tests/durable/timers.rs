@@ -38,7 +38,9 @@ async fn start_with_capacity(form: Form, capacity: usize) -> (Network, Rig) {
     let rig = Rig::new(network.node(0).unwrap(), &Trace::new());
     match form {
         Form::Actor => drop(rig.spawn_actor()),
-        Form::ClosureEntity => drop(rig.closure().mailbox_capacity(capacity).start().unwrap()),
+        Form::ClosureEntity => {
+            drop(rig.closure().in_memory().mailbox_capacity(capacity).start().unwrap())
+        }
         Form::PersistentEntity => {
             rig.persist(rig.typed(), &Store::in_memory())
                 .mailbox_capacity(capacity)
@@ -230,7 +232,7 @@ async fn timers_move_with_their_entity_and_keep_their_due_times() {
         network.clock(1).unwrap().step_ahead(30 * SECOND);
         let host = |rig: &Rig| match &store {
             Some(store) => rig.persist(rig.typed(), store).start().unwrap(),
-            None => rig.typed().start().unwrap(),
+            None => rig.typed().in_memory().start().unwrap(),
         };
         let leaving = host(&old);
         old.ask(&[]).await.unwrap();
@@ -271,7 +273,7 @@ async fn timer_wakes_passivated_entity_and_ticks_count_as_activity() {
 #[tokio::test(start_paused = true)]
 async fn timer_of_entity_without_store_ends_with_passivation() {
     let (_network, [rig]) = Rig::cluster().await;
-    let entities = rig.closure().idle_after(2 * SECOND).start().unwrap();
+    let entities = rig.closure().in_memory().idle_after(2 * SECOND).start().unwrap();
     rig.ask(&[rig.timer("t", after(6), &[Note(1)])]).await.unwrap();
     sleep(7 * SECOND).await;
     assert_eq!((rig.trace.notes(), entities.local_count()), (vec![], 0));

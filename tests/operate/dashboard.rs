@@ -95,7 +95,8 @@ async fn dashboard_shows_shards_per_node() {
     let shop = Shop::start(2, |_, builder| builder.cluster_settings(manual_downing())).await;
     shop.when_up(2).await;
     let idle = async |_: &mut u32, _: u32, _: &mut Context| {};
-    let host = |node: &Node| node.entities_with("cart", 0, idle).shards(16).start().unwrap();
+    let host =
+        |node: &Node| node.entities_with("cart", 0, idle).in_memory().shards(16).start().unwrap();
     let _hosts = Vec::from_iter(shop.nodes.iter().map(host));
     let browser = Browser::open(shop.nodes[0].page_address().unwrap()).await;
     for node in &shop.nodes {

@@ -26,7 +26,7 @@ fn host(node: &Node, shards: u16) -> Entities {
         *count += item.count;
         if cx.is_ask() { cx.reply(&Added { lines: *count as usize }) } else { Ok(()) }
     };
-    node.entities_with("cart", 0, add).shards(shards).start().unwrap()
+    node.entities_with("cart", 0, add).in_memory().shards(shards).start().unwrap()
 }
 
 /// Starts two nodes that share 16 shards.
@@ -198,7 +198,9 @@ async fn entity_kinds_with_one_cause_share_a_line() {
     for (node, kind) in shop.nodes.iter().flat_map(|node| ('a'..='l').map(move |kind| (node, kind)))
     {
         let idle = async |_: &mut u32, _: AddItem, _: &mut Context| {};
-        hosts.push(node.entities_with(&kind.to_string(), 0, idle).shards(16).start().unwrap());
+        hosts.push(
+            node.entities_with(&kind.to_string(), 0, idle).in_memory().shards(16).start().unwrap(),
+        );
     }
     until("the shards to be balanced", || hosts.iter().all(|host| host.shards().len() == 8)).await;
     shop.mesh.deafen(0, 1);

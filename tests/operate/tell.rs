@@ -61,7 +61,8 @@ async fn tell_to_an_entity_fails_only_if_the_connected_host_cannot_decode_it() {
     let shop = Shop::start(2, |_, builder| builder).await;
     shop.when_up(2).await;
     let ignore = async |_: &mut u32, _: Renamed, _: &mut Context| {};
-    let host = |node: &Node| node.entities_with("cart", 0, ignore).shards(16).start().unwrap();
+    let host =
+        |node: &Node| node.entities_with("cart", 0, ignore).in_memory().shards(16).start().unwrap();
     let hosts = Vec::from_iter(shop.nodes.iter().map(host));
     until("the shards to be balanced", || hosts.iter().all(|host| host.shards().len() == 8)).await;
     let entity = format!("--entity={}", key_on(&shop.nodes[0], &shop.nodes[1]).await);

@@ -207,7 +207,7 @@ async fn trace_continues_where_a_host_forwards_to_the_owner() {
         tracing::info_span!("count", path = number).in_scope(|| drop(cx.reply(&number)));
     };
     for host in [&owner, &gateway] {
-        host.entities_with("stock", 0, count).start().unwrap();
+        host.entities_with("stock", 0, count).in_memory().start().unwrap();
     }
     let owner_of = |key: &String| gateway.entity("stock", key).location();
     let keys = || (0..100).map(|number| number.to_string());
@@ -237,7 +237,7 @@ async fn buffered_and_deferred_tells_keep_the_scope_of_their_sender() {
     let pay = async |_: &mut u64, cents: u64, cx: &mut Context| {
         let shelf = cx.resolve("/user/shelf").unwrap();
         let parent = *cx.trace_parent().unwrap();
-        parent.in_scope(|| cx.tell_after_commit(&shelf, &cents))
+        parent.in_scope(|| cx.tell(&shelf, &cents))
     };
     let store = tellwire::journal::Store::in_memory();
     node.entities_with("order", 0, pay).persist_in(&store).start().unwrap();

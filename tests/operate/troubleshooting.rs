@@ -165,7 +165,7 @@ async fn hot_key_is_named_by_explain_top_and_the_dashboard() {
             std::future::pending::<()>().await;
         }
     };
-    shop.nodes[1].entities_with("room", 0, stall).mailbox_capacity(12).start().unwrap();
+    shop.nodes[1].entities_with("room", 0, stall).in_memory().mailbox_capacity(12).start().unwrap();
     let key = "<b>lobby</b>";
     let room = shop.nodes[0].entity("room", key);
     within("the first reply", room.ask::<u32, u32>(&0, std::time::Duration::from_secs(60)))

@@ -206,7 +206,13 @@ async fn client_reaches_entities_in_order_while_hosts_leave_and_crash() {
         if cx.is_ask() { cx.reply(last) } else { Ok(()) }
     };
     for host in 1..5 {
-        cluster.member(host).entities_with("sequence", 0_u64, next).shards(16).start().unwrap();
+        cluster
+            .member(host)
+            .entities_with("sequence", 0_u64, next)
+            .in_memory()
+            .shards(16)
+            .start()
+            .unwrap();
     }
     let client = cluster.client().await;
     let entities: Vec<_> = (0..20).map(|key| client.entity("sequence", &key.to_string())).collect();
@@ -242,7 +248,8 @@ async fn client_loses_no_tell_when_its_gateway_stops_hosting() {
         *total += amount;
         if cx.is_ask() { cx.reply(total) } else { Ok(()) }
     };
-    let host = |number| cluster.member(number).entities_with("count", 0_u64, count).shards(16);
+    let host =
+        |number| cluster.member(number).entities_with("count", 0_u64, count).in_memory().shards(16);
     let gateway = host(0).start().unwrap();
     let client = cluster.client().await;
     let counter = client.entity("count", "a");

@@ -52,7 +52,7 @@ async fn restarted_member_learns_large_group() {
             join_group(&host, "sessions", &format!("session-{number:020}"));
         }
         #[cfg(feature = "entities")]
-        host.entities_with("counter", 0_u64, add).shards(16).start().unwrap();
+        host.entities_with("counter", 0_u64, add).in_memory().shards(16).start().unwrap();
         sleep(Duration::from_secs(5)).await;
         network.crash(2).await.unwrap();
         let member = network.restart(2).await.unwrap();
@@ -154,7 +154,7 @@ async fn shards_are_assigned_and_handed_off_with_their_states() {
         let network = start(limit).await;
         let host = |number| {
             let node = network.node(number).unwrap();
-            node.entities_with("counter", 0_u64, add).shards(shards).start().unwrap()
+            node.entities_with("counter", 0_u64, add).in_memory().shards(shards).start().unwrap()
         };
         let sender = network.node(1).unwrap();
         let assert_totals = async |total: u64| {
@@ -227,7 +227,7 @@ mod oversized_states {
             cx.reply(&(log.len() as u64)).unwrap();
         };
         assert_stay_and_are_reported(|node| {
-            node.entities_with("log", String::new(), append).shards(16).start().unwrap()
+            node.entities_with("log", String::new(), append).in_memory().shards(16).start().unwrap()
         })
         .await;
     }
@@ -237,7 +237,11 @@ mod oversized_states {
         assert_stay_and_are_reported(|node| {
             let wire_name = format!("bincode:{}", String::MANIFEST);
             let initial = Encoded { wire_name: wire_name.clone(), payload: Vec::new() };
-            entities_encoded(node, "log", initial, vec![wire_name], Log).shards(16).start().unwrap()
+            entities_encoded(node, "log", initial, vec![wire_name], Log)
+                .in_memory()
+                .shards(16)
+                .start()
+                .unwrap()
         })
         .await;
     }

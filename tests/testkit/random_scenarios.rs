@@ -535,7 +535,7 @@ impl Scenario {
                 drop(cx.reply(&message));
                 std::future::ready(())
             };
-            let host = node.entities_with(kind, 0, echo).shards(16);
+            let host = node.entities_with(kind, 0, echo).in_memory().shards(16);
             let host = if *kind == "anywhere" { host } else { host.data_centre(*kind) };
             self.hosts.insert((number, kind), host.start().unwrap());
         }

@@ -17,7 +17,7 @@ async fn restless_host_is_named_and_stable_hosts_are_balanced() {
     let host = |number| {
         let node = network.node(number).unwrap();
         let handler = async |_: &mut u64, _: u64, _: &mut Context| {};
-        node.entities_with("counter", 0_u64, handler).shards(64).start().unwrap()
+        node.entities_with("counter", 0_u64, handler).in_memory().shards(64).start().unwrap()
     };
     let mut hosts = vec![host(0)];
     sleep(Duration::from_secs(10)).await;

@@ -140,7 +140,12 @@ async fn stalled_peer_delays_only_its_own_asks_to_entities() {
         *count += 1;
         drop(cx.reply(&format!("{count:03}{}", document(size))));
     };
-    let _host = nodes[0].entities_with("docs", 0_u64, count_and_serve).shards(16).start().unwrap();
+    let _host = nodes[0]
+        .entities_with("docs", 0_u64, count_and_serve)
+        .in_memory()
+        .shards(16)
+        .start()
+        .unwrap();
     let ask = |node: usize, key: String, size: u64| {
         let entity = nodes[node].entity("docs", &key);
         async move {

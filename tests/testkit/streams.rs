@@ -341,7 +341,7 @@ async fn persistent_entity_streams_to_a_caller_behind_another_host() {
     let hosts = [0, 1].map(|host| network.node(host).unwrap());
     hosts[0].entities_with("stored", 0_u64, count).persist_in(&store).start().unwrap();
     for host in &hosts {
-        drop(host.entities_with("moving", 0_u64, count).start().unwrap());
+        drop(host.entities_with("moving", 0_u64, count).in_memory().start().unwrap());
     }
     let caller = network.node(2).unwrap();
     let forwarded = hosts.iter().map(|host| caller.entity("moving", "ada").via(&host.address()));

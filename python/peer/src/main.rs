@@ -308,7 +308,7 @@ async fn host(seeds: &[&str]) -> Result<(), Error> {
         }
         if cx.is_ask() { cx.reply(letters) } else { Ok(()) }
     };
-    let _entities = node.entities_with("letters", 0_u64, count).start()?;
+    let _entities = node.entities_with("letters", 0_u64, count).in_memory().start()?;
     println!("{}", node.address());
     std::future::pending().await
 }

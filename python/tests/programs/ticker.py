@@ -85,6 +85,6 @@ async def tick(state: Ticks, ticks: Ticks, cx: tellwire.EntityContext) -> str:
 
 if __name__ == "__main__":
     node = tellwire.Node("Shop", seeds=sys.argv[1:], preset="local")
-    node.entities("ticker")(tick)
+    node.entities("ticker", store=False)(tick)
     node.on_start(lambda: print(node.address))
     node.run()

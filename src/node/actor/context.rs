@@ -28,8 +28,11 @@ use crate::time::system_time;
 /// actor. If the handler of an ask returns without replying or calling
 /// [`take_reply`](Self::take_reply), the ask fails at once instead of timing out.
 ///
-/// To send an error message to the caller, use [`fail`](Self::fail). An error that a closure
-/// returns is logged on this node, and is not sent to the caller.
+/// To send an error message to the caller, use [`fail`](Self::fail). An error that the closure of
+/// an ordinary actor returns is logged on this node, and is not sent to the caller.
+///
+/// In an entity with a state or a store, each message is handled in a *turn*, which is committed or
+/// rolled back as a whole. Whatever the handler sends through the context waits for the commit.
 ///
 /// # Examples
 ///
@@ -69,6 +72,9 @@ pub struct Context {
     registration: u64,
     sender: Option<Arc<ActorPath>>,
     pub(super) reply: Option<ReplyTo>,
+    /// The callback of `reply`, which remains here if the handler takes or uses the reply handle.
+    #[cfg(any(feature = "entities", feature = "store"))]
+    handling: Option<Arc<dyn crate::node::peer::reply_to::CompletionCallback>>,
     /// The route of the message, if the message is a tell that arrived already decoded.
     pub(super) source: Option<Arc<TellSource>>,
     /// Whether the latest message had a bare envelope, so that `sender`, `reply` and `source` are
@@ -130,6 +136,8 @@ impl Context {
             sender: None,
             reply: None,
             source: None,
+            #[cfg(any(feature = "entities", feature = "store"))]
+            handling: None,
             is_bare: true,
             is_stopping: false,
             is_unhandled: false,
@@ -214,7 +222,7 @@ impl Context {
 
     /// Takes the reply handle, in order to reply later or from another task.
     ///
-    /// In a persistent entity, a reply through the returned handle also waits for the commit.
+    /// In a turn, a reply through the returned handle also waits for the commit.
     pub fn take_reply(&mut self) -> Option<ReplyTo> {
         self.reply.take()
     }
@@ -222,9 +230,9 @@ impl Context {
     /// Replies to the current message. The reply to an ask goes to the caller, and the reply to a
     /// tell is sent as a tell to the sender.
     ///
-    /// In a persistent entity, the reply is sent after the state is committed. If the commit fails,
-    /// the reply is discarded: an ask fails, and a tell becomes a dead letter. A reply to a
-    /// reminder or a post is discarded without an error.
+    /// In a turn, the reply is sent after the commit. If the commit fails, the reply is discarded:
+    /// an ask fails, and a tell becomes a dead letter. A reply to a reminder, a post or a tell
+    /// without a sender is discarded without an error, so that it does not roll the turn back.
     ///
     /// # Errors
     /// Returns [`ReplyError`] if the reply has no recipient or cannot be sent. A waiting caller is
@@ -234,7 +242,7 @@ impl Context {
             return Ok(reply_to.reply(reply)?);
         }
         #[cfg(feature = "entities")]
-        if self.staged.stored.is_some() {
+        if self.staged.stored.is_some() || self.sender.is_none() && self.staged.is_turn_of_tell() {
             return Ok(());
         }
         let sender = self.sender.as_deref().ok_or(ReplyError::Nobody)?;
@@ -244,16 +252,17 @@ impl Context {
     /// Fails the current ask with an error message. Sends nothing if the message is a tell or has
     /// already been answered.
     ///
-    /// The caller receives [`AskError::ActorFailed`] with the message. If a handler returns an
-    /// error instead, the error appears only in this node's log, and the caller learns only that
-    /// there is no reply.
+    /// The caller receives [`AskError::ActorFailed`] with the message. If the closure of an
+    /// ordinary actor returns an error instead, the error appears only in this node's log, and the
+    /// caller learns only that there is no reply.
     ///
-    /// A journal record, a reminder or a post counts as failed, and is delivered again. In a
-    /// persistent entity, the error is sent after the state is committed, like a reply.
+    /// A journal record, a reminder or a post counts as failed, and is delivered again. The turn of
+    /// an entity is rolled back, as if its handler had returned the error. To keep a change and
+    /// still report a problem, reply with a `Result`.
     pub fn fail(&mut self, reason: impl fmt::Display) {
         self.mark_failed();
         #[cfg(feature = "entities")]
-        if self.staged.stored.is_some() {
+        if self.is_in_turn() {
             self.staged.record_failure(Reason::NoReply, &reason.to_string());
         }
         if let Some(reply_to) = self.reply.take() {
@@ -263,31 +272,22 @@ impl Context {
 
     /// Sends a tell to another actor, with this actor as the sender.
     ///
-    /// The message is sent immediately. In a persistent entity, the message does not wait for the
-    /// commit, unlike [`tell_after_commit`](Self::tell_after_commit), so the receiver may act on a
-    /// state change that is never stored.
-    ///
-    /// # Errors
-    /// Returns the same errors as [`RemoteRef::tell`].
-    pub fn tell<M: RemoteMessage>(&self, to: &RemoteRef, message: &M) -> Result<(), TellError> {
-        to.tell_as(Some(self.path.local()), message)
-    }
-
-    /// Sends a tell once the current turn of a persistent entity is committed. The message is
-    /// discarded if the turn is rolled back or its commit fails. Other actors send immediately.
+    /// In the turn of an entity, the message is sent after the commit, and is discarded if the turn
+    /// is rolled back or its commit fails. Tasks and all other actors send immediately, as does
+    /// [`RemoteRef::tell`].
     ///
     /// Delivery is at most once, because the node may crash between the commit and the send. To
     /// reach another entity exactly once, use `post`.
     ///
     /// # Errors
-    /// Returns `TellError` if the message cannot be encoded for the receiver. If the outbox refuses
-    /// the message after the commit, the message becomes a dead letter.
-    pub fn tell_after_commit<M: RemoteMessage>(
-        &self,
-        to: &RemoteRef,
-        message: &M,
-    ) -> Result<(), TellError> {
-        self.stage_tell(to, self.path.local(), message)
+    /// Returns the same errors as [`RemoteRef::tell`]. If the outbox refuses the message after a
+    /// commit, the message becomes a dead letter.
+    pub fn tell<M: RemoteMessage>(&self, to: &RemoteRef, message: &M) -> Result<(), TellError> {
+        #[cfg(feature = "entities")]
+        if self.turn_for_publishing().is_some() {
+            return self.stage_tell(to, self.path.local(), message);
+        }
+        to.tell_as(Some(self.path.local()), message)
     }
 
     /// Forwards a message to `to`. If the current message is an ask, the reply from `to` is relayed
@@ -296,9 +296,9 @@ impl Context {
     /// The original sender is preserved if `to` is on this node. A remote actor sees this actor as
     /// the sender, because a peer does not accept a sender on a third node.
     ///
-    /// In a persistent entity, the message is sent after the state is committed, and discarded if
-    /// the commit fails. If the outbox refuses the message after the commit, an ask fails and a
-    /// tell becomes a dead letter.
+    /// In a turn, the message is sent after the commit, and discarded if the turn or its commit
+    /// fails. If the outbox refuses the message after the commit, an ask fails and a tell becomes a
+    /// dead letter.
     ///
     /// # Errors
     /// Returns `AskError` if the message was not sent. A waiting caller is then notified
@@ -325,7 +325,7 @@ impl Context {
         to.relay(&sender, message, reply_to)
     }
 
-    /// Sends a tell: after the commit for a persistent entity, and immediately for any other actor.
+    /// Sends a tell: after the commit in a turn, and otherwise immediately.
     fn stage_tell<M: RemoteMessage>(
         &self,
         to: &RemoteRef,

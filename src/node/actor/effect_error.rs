@@ -8,14 +8,14 @@ use crate::node::core::Core;
 /// row.
 ///
 /// A call that fails has no effect. The handler may continue, and its other effects still apply,
-/// except after [`RowRead`](Self::RowRead).
+/// except after [`RowRead`](Self::RowRead) and [`Forgotten`](Self::Forgotten).
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum EffectError {
     /// The actor is not an entity whose kind has a store.
     #[error(
         "reminders, posts and events require an entity with a store; call `persist_in` when \
-         starting the kind"
+         starting the kind, or `persist_keys_in` for a custom actor"
     )]
     NotPersistent,
     /// The kind has no journal for events of this type.
@@ -80,6 +80,13 @@ pub enum EffectError {
     /// `outcome` was called for a message that is not the continuation of a request or a task.
     #[error("the current message is not the continuation of a request or a task")]
     NoOutcome,
+    /// A task has started a task or a request, and could never receive the outcome. If the attempt
+    /// fails, the task gives up without a retry.
+    #[error(
+        "a task cannot start a task or a request, because it receives no outcome; start the next \
+         step from the entity's continuation, or use `post`"
+    )]
+    InTask,
     /// The reply to a request, or the output of a task, is not of the expected type.
     #[error("failed to decode the outcome: {0}")]
     Decode(DecodeError),
@@ -127,6 +134,13 @@ pub enum EffectError {
     /// commit, even if the handler ignores this error.
     #[error("failed to read rows: {0}")]
     RowRead(String),
+    /// The handler has put a row, set a reminder or started a timer after `forget`, which would
+    /// delete it. The turn is rolled back, even if the handler ignores this error.
+    #[error(
+        "cannot add a row, a reminder or a timer after `forget`; to start over, reset the state \
+         and `clear` the collections instead"
+    )]
+    Forgotten,
 }
 
 debug_in_words!(EffectError);

@@ -10,6 +10,7 @@ use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
 
+use super::effect_error::EffectError;
 use super::staged::{EntityHost, HeldTurn, StagedEffects};
 use super::{Actor, Context};
 use crate::event::Reason;
@@ -76,9 +77,26 @@ impl Context {
     /// Stops the entity after the current message, and deletes its state, its rows, its timers,
     /// its reminders, and the posts that it has sent to itself in earlier turns.
     ///
-    /// Posts from other senders remain, and start the entity again with its initial state.
+    /// Posts from other senders remain, and start the entity again with its initial state. A turn
+    /// fails if it puts a row, sets a reminder or starts a timer after this call.
     pub fn forget(&mut self) {
-        (self.is_stopping, self.staged.deletes_state) = (true, true);
+        if self.entity.is_some() {
+            self.staged.deletes_state = true;
+        } else {
+            self.stop();
+        }
+    }
+
+    /// Returns whether the handler has called [`forget`](Self::forget).
+    pub(crate) fn is_forgetting(&self) -> bool {
+        self.staged.deletes_state
+    }
+
+    /// Fails the turn because of an effect that [`forget`](Self::forget) would discard.
+    #[cold]
+    pub(crate) fn fail_after_forget(&mut self) -> EffectError {
+        self.log_failure(Some(EffectError::Forgotten.to_string()));
+        EffectError::Forgotten
     }
 
     /// Runs an entity's handler for a message, or its start hook if `message` is `None`. Returns
@@ -118,8 +136,9 @@ impl Context {
                 return Handled::Stops { deletes_state: false };
             }
             self.finish_message();
-            if std::mem::take(&mut self.is_stopping) {
-                Handled::Stops { deletes_state: std::mem::take(&mut self.staged.deletes_state) }
+            let deletes_state = self.staged.take_forget();
+            if std::mem::take(&mut self.is_stopping) || deletes_state {
+                Handled::Stops { deletes_state }
             } else {
                 Handled::Continues
             }

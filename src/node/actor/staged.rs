@@ -47,10 +47,9 @@ pub(crate) trait EntityHost: Send + Sync {
     fn store_time(&self) -> Option<u64>;
     /// Returns the entity service's description of the kind's store, or `None` without a store.
     fn durability(&self) -> Option<&dyn Any>;
-    /// Returns whether replies wait for the end of the turn, because the turn can still fail.
+    /// Returns whether the kind has a state or a store. Its turns are then rolled back if they
+    /// fail, so replies and tells wait for the end of the turn.
     fn is_transactional(&self) -> bool;
-    /// Returns whether an error from the handler rolls the turn back.
-    fn rolls_back(&self) -> bool;
     /// Returns whether the entities are tasks.
     fn is_task(&self) -> bool;
 }
@@ -145,14 +144,22 @@ impl StagedEffects {
 
     /// Returns whether an error from the handler is sent to a caller.
     pub(super) fn reports_error(&self) -> bool {
-        self.open.as_ref().is_some_and(|open| open.is_ask)
-            && self.stored.is_none()
-            && self.host().is_some_and(EntityHost::rolls_back)
+        self.open.as_ref().is_some_and(|open| open.is_ask) && self.stored.is_none()
+    }
+
+    /// Returns whether a turn is open, and its message is not an ask.
+    pub(super) fn is_turn_of_tell(&self) -> bool {
+        self.open.as_ref().is_some_and(|open| !open.is_ask)
+    }
+
+    /// Returns whether the handler has called `forget` in a turn that is not rolled back.
+    pub(super) fn take_forget(&mut self) -> bool {
+        mem::take(&mut self.deletes_state) && (self.failure.is_none() || self.open.is_none())
     }
 }
 
 impl Context {
-    /// Returns the turn for whose commit a published message waits. A task publishes at once.
+    /// Returns the turn for whose commit a tell or a published message waits. A task sends at once.
     pub(crate) fn turn_for_publishing(&self) -> Option<&Arc<Turn>> {
         self.staged.turn().filter(|_| !self.staged.host().is_some_and(EntityHost::is_task))
     }

@@ -122,6 +122,10 @@ impl Context {
     ) -> Result<(), EffectError> {
         check_name(name)?;
         self.check_accepts::<M>()?;
+        #[cfg(feature = "entities")]
+        if self.is_forgetting() {
+            return Err(self.fail_after_forget());
+        }
         if self.other_timer_count(name) >= MAX_TIMERS {
             return Err(EffectError::TooMany { limit: MAX_TIMERS });
         }

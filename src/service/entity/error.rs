@@ -35,12 +35,41 @@ pub enum EntitiesError {
     #[error(
         "entity kind `{kind}` has no store, which tasks, `remembered`, `takes_over_after`, \
          `emits`, `schedule`, `readable`, `index`, `collection` and `max_state_bytes` require; \
-         call `persist_in` as well"
+         call `persist_in` as well, or `persist_keys_in` for a custom actor"
     )]
     #[doc(alias = "NotPersistent")]
     NotKept {
         /// The name of the kind.
         kind: String,
+    },
+    /// The kind has a state, but neither
+    /// [`persist_in`](crate::entity::EntitiesBuilder::persist_in) nor
+    /// [`in_memory`](crate::entity::EntitiesBuilder::in_memory) was called.
+    #[error(
+        "entity kind `{kind}` has a state that would not be stored; call `persist_in`, or \
+         `in_memory` if the states may be lost when their hosts stop"
+    )]
+    StateNotStored {
+        /// The name of the kind.
+        kind: String,
+    },
+    /// `persist_in` was called for custom actors, or for the actors of another framework.
+    #[error(
+        "`persist_in` cannot store the fields of the actors of entity kind `{kind}`; implement \
+         `PersistentEntity`, or call `persist_keys_in` to store only keys and effects"
+    )]
+    NoState {
+        /// The name of the kind.
+        kind: String,
+    },
+    /// A later build could misread the stored states, because their type has an incomplete layout
+    /// in bincode, or no schema hash in Postcard.
+    #[error("entity kind `{kind}` cannot store its state: {why}")]
+    StateType {
+        /// The name of the kind.
+        kind: String,
+        /// The type and the remedy.
+        why: crate::codec::CodecError,
     },
     /// A journal that was passed to `emits` is not in the kind's store.
     #[error("entity kind `{kind}` and its journal `{journal}` must be in the same store")]

@@ -42,7 +42,7 @@ fn host(node: &Node) -> Entities {
         *total += number;
         drop(cx.reply(total));
     };
-    node.entities_with("k", 0_u64, add).shards(64).start().unwrap()
+    node.entities_with("k", 0_u64, add).in_memory().shards(64).start().unwrap()
 }
 
 #[tokio::test(start_paused = true)]
@@ -88,7 +88,12 @@ async fn queue_is_drained_if_next_owner_may_not_send_to_the_kind() {
             *total += number;
             drop(cx.reply(total));
         };
-        node.entities_with("k", 0_u64, add).shards(16).only_from(senders).start().unwrap()
+        node.entities_with("k", 0_u64, add)
+            .in_memory()
+            .shards(16)
+            .only_from(senders)
+            .start()
+            .unwrap()
     };
     let leaving = host(&current, Peers::Nobody);
     wait_until("all shards", || leaving.shards().len() == 16).await;

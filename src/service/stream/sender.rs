@@ -29,9 +29,9 @@ pub struct EncodedStreamSender(Arc<Producer>);
 impl Context {
     /// Answers the current ask with a stream of items, for a caller that uses `ask_stream`.
     ///
-    /// Move the sender into a task to let the actor continue with its next message. A persistent
-    /// entity must do so, because the caller learns of the stream only after the commit. The items
-    /// are not part of the commit, and the stream does not move with the entity.
+    /// Move the sender into a task to let the actor continue with its next message. An entity with
+    /// a state or a store must do so, because the caller learns of the stream only after the
+    /// commit. The items are not part of the commit, and the stream does not move with the entity.
     ///
     /// See the [module documentation](super) for an example.
     ///

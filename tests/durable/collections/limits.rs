@@ -23,7 +23,7 @@ async fn invalid_declarations_do_not_start() {
     let in_memory = node.entities_of(|_| Notebook).collection(LINES).start();
     assert!(matches!(in_memory, Err(EntitiesError::NotKept { .. })));
     let stateless = node.entities("plain", |_| async |(): (), _: &mut Context| {});
-    let stateless = stateless.persist_in(&store).collection(LINES).start();
+    let stateless = stateless.persist_keys_in(&store).collection(LINES).start();
     assert!(matches!(stateless, Err(EntitiesError::Collection { .. })));
 }
 

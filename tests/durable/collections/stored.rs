@@ -13,7 +13,7 @@ use tellwire::{Node, Store};
 use tokio::time;
 
 use super::{ALL, Host, KEY, LINES, NAMES, Notebook, Span, Step, put, rows};
-use crate::fixtures::{Backend, WAIT, eventually, problem, single_node};
+use crate::fixtures::{Backend, WAIT, eventually, single_node};
 use crate::formats::{dump, format_version, path, unpack};
 use crate::store_copy::{copy, route};
 
@@ -34,15 +34,13 @@ async fn forgotten_key_starts_empty_and_its_rows_are_swept() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn put_that_forget_discards_is_reported() {
+async fn put_after_forget_fails_the_turn() {
     let host = Host::on(single_node().await, &Store::in_memory());
     host.run(&[put(0, "old")]).await;
-    host.run(&[put(1, "removed"), Step::Remove(1), Step::Forget]).await;
-    host.run(&[Step::Forget, put(1, "cleared"), Step::Clear]).await;
-    assert_eq!(problem(&host.node, Code::EntityRowsDiscarded).await, None);
+    host.try_run(&[Step::Forget, put(1, "new")]).await.unwrap_err();
+    assert_eq!(host.lines().await, rows([(0, "old")]));
 
-    host.run(&[Step::Forget, put(1, "discarded")]).await;
-    assert!(problem(&host.node, Code::EntityRowsDiscarded).await.is_some());
+    host.run(&[put(1, "deleted"), Step::Forget, Step::Remove(0), Step::Clear]).await;
     assert_eq!(host.lines().await, BTreeMap::new());
 }
 
@@ -211,7 +209,7 @@ async fn failing_inspection_of_stored_messages_is_reported() {
     let store = backend.open().await;
     let node = single_node().await;
     // A persistent kind would read the table in other jobs too.
-    let _host = node.entities_of(|_| Notebook).start().unwrap();
+    let _host = node.entities_of(|_| Notebook).in_memory().start().unwrap();
     let _journal = node.journal::<u64>("orders", &store).unwrap();
     backend.sql("ALTER TABLE tellwire.pending RENAME TO former");
     wait_for_report(&node, "be inspected").await;

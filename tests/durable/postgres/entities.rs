@@ -218,7 +218,7 @@ async fn host_without_the_database_runs_no_entities_while_the_others_are_away() 
     let other = Node::builder("Test").preset(Preset::Local).listen("tcp://127.0.0.1:0");
     let other = other.seeds([node.address()]).start().await.unwrap();
     let add = async |sum: &mut u64, _: u64, cx: &mut Context| cx.reply(sum);
-    let in_memory = other.entities_with("sum", 0_u64, add).shards(16).start().unwrap();
+    let in_memory = other.entities_with("sum", 0_u64, add).in_memory().shards(16).start().unwrap();
     let problem = wait_for(&other, Code::EntityHostMismatch, |problem| {
         problem.subject == Subject::entities("sum")
     })

@@ -196,7 +196,7 @@ async fn refusal_discards_staged_tells() {
         type Error = u64;
 
         async fn handle(&mut self, _: &mut (), number: u64, cx: &mut Context) -> Result<u64, u64> {
-            cx.tell_after_commit(&cx.resolve("/user/sum").unwrap(), &number).unwrap();
+            cx.tell(&cx.resolve("/user/sum").unwrap(), &number).unwrap();
             if number > 9 { Err(number) } else { Ok(number) }
         }
 

@@ -69,7 +69,7 @@ async fn client_edits_only_an_editable_kind(site: Site) {
     bank.account("ada").update(WAIT, |it| it.balance += 1).await.unwrap();
     assert_eq!(bank.run("ada", &[]).await.balance, 2);
 
-    bank.node().entities_with("volatile", 0, add).start().unwrap();
+    bank.node().entities_with("volatile", 0, add).in_memory().start().unwrap();
     let volatile = bank.node().entity("volatile", "ada");
     assert_eq!(volatile.purge(WAIT).await, Err(EditError::NotHost));
     assert_eq!(volatile.update(WAIT, |_: &mut u64| {}).await, Err(EditError::NotHost));

@@ -54,7 +54,7 @@ async fn turn_rolls_back_if_the_ask_arrived_before_the_shard_had_an_owner() {
         let network = InProcessNetwork::new();
         let host = start_node(&network, "host").await;
         let inboxes = host.entities_with("inbox", 0_u64, take).shards(16);
-        inboxes.persist_in(&Store::in_memory()).rollback_on_error().start().unwrap();
+        inboxes.persist_in(&Store::in_memory()).start().unwrap();
         let client = start_client(&network).await;
         let inbox = client.entity("inbox", "a").via(&host.address());
 

@@ -71,7 +71,7 @@ async fn only_members_with_role_host_entities_but_all_reach_them() {
     network.members().all_up(3).await;
     let nodes = network.nodes();
     let host = |node: &tellwire::Node| {
-        node.entities_with("k", 0_u64, add).shards(64).role("backend").start().unwrap()
+        node.entities_with("k", 0_u64, add).in_memory().shards(64).role("backend").start().unwrap()
     };
     let hosts: Vec<_> = nodes.iter().map(host).collect();
     settle(&hosts, &[0, 32, 32]).await;
@@ -86,7 +86,7 @@ async fn host_with_another_shard_count_runs_none_and_is_reported() {
     let nodes = network.nodes();
     let mut hosts: Vec<_> = nodes[..2].iter().map(host).collect();
     settle(&hosts, &[32, 32]).await;
-    hosts.push(nodes[2].entities_with("k", 0_u64, add).shards(128).start().unwrap());
+    hosts.push(nodes[2].entities_with("k", 0_u64, add).in_memory().shards(128).start().unwrap());
     sleep(Duration::from_secs(5)).await;
     assert_eq!(shard_counts(&hosts), [32, 32, 0]);
     let all = explained(&nodes[2]).await;
@@ -101,7 +101,7 @@ async fn invalid_kinds_shard_counts_and_keys_are_rejected() {
     let (network, _hosts) = start(1).await;
     let node = network.node(0).unwrap();
     let start = |kind: &str, shards| {
-        node.entities_with(kind, 0_u64, add).shards(shards).start().unwrap_err()
+        node.entities_with(kind, 0_u64, add).in_memory().shards(shards).start().unwrap_err()
     };
     assert_eq!(start("k", 64), EntitiesError::Taken { kind: "k".to_owned() });
     assert!(matches!(start("a/b", 64), EntitiesError::Name(_)));
@@ -158,7 +158,7 @@ async fn short_process_pauses_do_not_keep_isolated_entities_running() {
 async fn role_that_no_member_has_is_reported() {
     let (network, _hosts) = start(1).await;
     let node = network.node(0).unwrap();
-    let _none = node.entities_with("r", 0_u64, add).role("bakend").start().unwrap();
+    let _none = node.entities_with("r", 0_u64, add).in_memory().role("bakend").start().unwrap();
     assert!(node.entity("r", "a").tell(&1_u64).is_err());
     assert_mentions(expect_one(&explained(&node).await, Code::EntityNoHost, "r"), "`bakend`");
 }
@@ -167,8 +167,9 @@ async fn role_that_no_member_has_is_reported() {
 async fn shutdown_reports_states_that_no_other_host_can_take() {
     let (network, _hosts) = start(2).await;
     let nodes = network.nodes();
-    let host =
-        |node: usize, shards| nodes[node].entities_with("r", 0_u64, add).shards(shards).start();
+    let host = |node: usize, shards| {
+        nodes[node].entities_with("r", 0_u64, add).in_memory().shards(shards).start()
+    };
     let _first = host(0, 16).unwrap();
     assert_eq!(nodes[0].entity("r", "a").ask::<u64, u64>(&1, WAIT).await, Ok(1));
     let _second = host(1, 32).unwrap();

@@ -40,7 +40,7 @@ impl Storage {
     fn host(&self, node: &Node) -> Entities {
         let builder = node.entities_with("c", 0_u64, count_in_order).shards(16);
         match self {
-            Self::Memory => builder.start().unwrap(),
+            Self::Memory => builder.in_memory().start().unwrap(),
             Self::Store(store) => builder.persist_in(store).start().unwrap(),
         }
     }
@@ -309,12 +309,12 @@ async fn entity_that_asks_itself_fails_at_once() {
         }
         drop(cx.reply(turns));
     };
-    let _host = node.entities_with("r", 0_u64, relay).shards(16).start().unwrap();
+    let _host = node.entities_with("r", 0_u64, relay).in_memory().shards(16).start().unwrap();
     let ask =
         async |key: &str| node.entity("r", "a").ask::<_, u64>(&key.to_owned(), 2 * WAIT).await;
     assert_eq!(ask("b").await, Ok(1));
     let started_at = Instant::now();
     let error = ask("a").await.unwrap_err().to_string();
     assert!(error.ends_with("may have run: false") && started_at.elapsed() < WAIT, "{error}");
-    assert_eq!(ask("").await, Ok(3));
+    assert_eq!(ask("").await, Ok(2), "the failed turn is rolled back");
 }

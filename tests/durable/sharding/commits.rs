@@ -113,11 +113,11 @@ async fn reply_to_an_ask_fails_with_the_commit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn failure_of_the_handler_waits_for_the_commit() {
+async fn fail_rolls_back_and_a_missing_reply_waits_for_the_commit() {
     let (_network, _host, [_, caller]) = start_bank().await;
     let failed = commit_error(&caller).await;
     assert_eq!(ask(&caller, "fail", 12).await, Err(AskError::ActorFailed("12".into()).into()));
-    assert_eq!(ask(&caller, "fail", 1).await, failed);
+    assert_eq!(ask(&caller, "fail", 1).await, Err(AskError::ActorFailed("1".into()).into()));
     assert_eq!(ask(&caller, "silent", 12).await, Err(AskError::Failed(Reason::NoReply).into()));
     assert_eq!(ask(&caller, "silent", 1).await, failed);
 }
@@ -135,15 +135,12 @@ async fn reply_in_a_later_turn_waits_for_the_commit_of_that_turn() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn replies_and_forwards_wait_for_commit_but_plain_tells_do_not() {
+async fn replies_forwards_and_tells_wait_for_the_commit() {
     let (_network, _host, [host, _]) = start_bank().await;
     assert_eq!(ask(&host, "task", 1).await, Ok(1));
     let (mailbox, mut inbox) = mpsc::channel::<u64>(8);
     let listener = host.register("/user/heard", mailbox).unwrap();
-    let committed = &[12, 14][..];
-    for (key, expected) in
-        [("reply", committed), ("forward to a listener", committed), ("tell", &[12, 13, 14])]
-    {
+    for key in ["reply", "forward to a listener", "tell"] {
         let account = host.entity("account", key).sent_by(&listener);
         for cents in [12_u64, 1, 2] {
             account.tell(&cents).unwrap();
@@ -152,7 +149,7 @@ async fn replies_and_forwards_wait_for_commit_but_plain_tells_do_not() {
         while let Ok(balance) = timeout(WAIT, inbox.recv()).await {
             balances.extend(balance);
         }
-        assert_eq!(balances, expected, "{key}");
+        assert_eq!(balances, [12, 14], "{key}");
     }
 }
 

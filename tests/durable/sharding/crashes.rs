@@ -202,7 +202,12 @@ async fn shards_in_unreachable_data_centre_are_reported_and_others_keep_running(
     network.members().all_up(4).await;
     let nodes = network.nodes();
     let north = |node: &tellwire::Node| {
-        node.entities_with("n", 0_u64, add).shards(64).data_centre("north").start().unwrap()
+        node.entities_with("n", 0_u64, add)
+            .in_memory()
+            .shards(64)
+            .data_centre("north")
+            .start()
+            .unwrap()
     };
     let (in_north, everywhere): (Vec<_>, Vec<_>) =
         nodes.iter().map(|node| (north(node), host(node))).unzip();

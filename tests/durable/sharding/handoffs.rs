@@ -99,7 +99,12 @@ async fn tell_that_arrives_after_handoff_is_forwarded_to_new_owner() {
     network.members().all_up(4).await;
     let nodes = network.nodes();
     let host = |node: usize| {
-        nodes[node].entities_with("c", vec![0_u64, 0], count).shards(16).start().unwrap()
+        nodes[node]
+            .entities_with("c", vec![0_u64, 0], count)
+            .in_memory()
+            .shards(16)
+            .start()
+            .unwrap()
     };
     // The coordinator runs on the oldest member, which all nodes can reach.
     let mut hosts = vec![host(0), host(1)];
@@ -239,7 +244,7 @@ async fn time_to_leave(isolates_another_node: bool) -> Duration {
         cx.reply(&(text.len() as u64))
     };
     let host = |node: &tellwire::Node| {
-        node.entities_with("t", String::new(), grow).shards(64).start().unwrap()
+        node.entities_with("t", String::new(), grow).in_memory().shards(64).start().unwrap()
     };
     let hosts: Vec<_> = nodes.iter().map(host).collect();
     settle(&hosts, &[12, 13, 13, 13, 13]).await;
@@ -290,7 +295,7 @@ async fn shard_recalled_during_transfer_moves_again_without_backoff() {
         cx.reply(&(text.len() as u64))
     };
     let host = |node: &tellwire::Node| {
-        node.entities_with("t", String::new(), grow).shards(16).start().unwrap()
+        node.entities_with("t", String::new(), grow).in_memory().shards(16).start().unwrap()
     };
     let old = host(&nodes[0]);
     let all: Vec<_> = (0..320).map(|key| nodes[0].entity("t", &key.to_string())).collect();

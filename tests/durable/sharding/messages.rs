@@ -37,7 +37,11 @@ async fn tells_stay_in_order_while_their_entity_moves() {
     let (network, _hosts) = start(3).await;
     let nodes = network.nodes();
     let host = |node: usize| {
-        nodes[node].entities_with("f", vec![0_u64, 0], check_sequence).shards(16).start()
+        nodes[node]
+            .entities_with("f", vec![0_u64, 0], check_sequence)
+            .in_memory()
+            .shards(16)
+            .start()
     };
     let mut current = host(0).unwrap();
     let entity = nodes[2].entity("f", "a");
@@ -171,7 +175,11 @@ async fn client_tells_stay_in_order_when_forwarded_over_slow_link() {
     let (network, _hosts) = start(3).await;
     let nodes = network.nodes();
     let host = |node: &tellwire::Node| {
-        node.entities_with("o", vec![0_u64, 0], check_sequence).shards(16).start().unwrap()
+        node.entities_with("o", vec![0_u64, 0], check_sequence)
+            .in_memory()
+            .shards(16)
+            .start()
+            .unwrap()
     };
     settle(&[host(&nodes[1]), host(&nodes[2])], &[8, 8]).await;
     let client = client(&network, 0).await;
@@ -194,7 +202,11 @@ async fn client_tells_stay_in_order_while_entity_moves_to_forwarding_host() {
     let (network, _hosts) = start(2).await;
     let nodes = network.nodes();
     let host = |node: &tellwire::Node| {
-        node.entities_with("o", vec![0_u64, 0], check_sequence).shards(16).start().unwrap()
+        node.entities_with("o", vec![0_u64, 0], check_sequence)
+            .in_memory()
+            .shards(16)
+            .start()
+            .unwrap()
     };
     let hosts = [host(&nodes[0]), host(&nodes[1])];
     settle(&hosts, &[8, 8]).await;
@@ -247,8 +259,9 @@ async fn forwarding_buffer_is_bounded_and_does_not_block_local_entities() {
 async fn leaving_host_waits_for_tells_from_briefly_unreachable_sender() {
     let (network, _hosts) = start(3).await;
     let nodes = network.nodes();
-    let host =
-        |node: &tellwire::Node| node.entities_with("o", 0_u64, add).shards(16).start().unwrap();
+    let host = |node: &tellwire::Node| {
+        node.entities_with("o", 0_u64, add).in_memory().shards(16).start().unwrap()
+    };
     let hosts = [host(&nodes[0]), host(&nodes[1])];
     settle(&hosts, &[8, 8]).await;
     let entity = nodes[2].entity("o", &key_at(&nodes[1], "o"));
@@ -314,7 +327,7 @@ async fn encoded_tells_and_asks_work_and_wait_for_first_host() {
     let sending = async { unhosted.send_encoded(NUMBER, &[3]).await.unwrap() };
     let starting = async {
         sleep(Duration::from_secs(1)).await;
-        network.nodes()[1].entities_with("l", 0_u64, add).shards(16).start().unwrap()
+        network.nodes()[1].entities_with("l", 0_u64, add).in_memory().shards(16).start().unwrap()
     };
     let ((), _host) = tokio::join!(sending, starting);
     assert_eq!(unhosted.ask::<u64, u64>(&0, WAIT).await, Ok(3));

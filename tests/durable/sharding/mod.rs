@@ -94,7 +94,7 @@ fn reset_checker() {
 }
 
 fn host(node: &Node) -> Entities {
-    node.entities_with("k", 0_u64, add).shards(64).start().unwrap()
+    node.entities_with("k", 0_u64, add).in_memory().shards(64).start().unwrap()
 }
 
 /// Starts a cluster of `nodes` nodes, which all host the entity kind `k`.

@@ -44,7 +44,12 @@ async fn failover_within_data_centre_does_not_wait_for_other_centres() {
     let network = north_and_south().await;
     let nodes = network.nodes();
     let hosts = nodes[3..].iter().map(|node| {
-        node.entities_with("k", 0_u64, add).shards(64).data_centre("south").start().unwrap()
+        node.entities_with("k", 0_u64, add)
+            .in_memory()
+            .shards(64)
+            .data_centre("south")
+            .start()
+            .unwrap()
     });
     let hosts = Vec::from_iter(hosts);
     settle(&hosts, &[32, 32]).await;

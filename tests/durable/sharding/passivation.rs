@@ -38,7 +38,7 @@ async fn start_single_node() -> (tellwire::testkit::Network, Node) {
 #[tokio::test(start_paused = true)]
 async fn idle_entity_is_passivated_but_busy_entity_is_not() {
     let (_network, node) = start_single_node().await;
-    let builder = node.entities_with("i", 0_u64, handle).shards(16);
+    let builder = node.entities_with("i", 0_u64, handle).in_memory().shards(16);
     let host = builder.idle_after(Duration::from_secs(10)).start().unwrap();
     let entity = node.entity("i", "a");
     for number in 1..60 {
@@ -69,7 +69,7 @@ async fn message_racing_with_passivation_is_handled_once() {
     const KEYS: u64 = 100;
     const ROUNDS: u64 = 40;
     let (_network, node) = start_single_node().await;
-    let builder = node.entities_with("i", 0_u64, record).shards(16);
+    let builder = node.entities_with("i", 0_u64, record).in_memory().shards(16);
     let _host = builder.idle_after(Duration::from_secs(10)).start().unwrap();
     let tasks = (0..KEYS).map(|key| {
         let entity = node.entity("i", &key.to_string());
@@ -104,7 +104,13 @@ async fn message_racing_with_passivation_is_handled_once() {
 #[tokio::test(start_paused = true)]
 async fn entity_limit_evicts_least_recently_used() {
     let (_network, node) = start_single_node().await;
-    let host = node.entities_with("i", 0_u64, handle).shards(16).max_active(1_000).start().unwrap();
+    let host = node
+        .entities_with("i", 0_u64, handle)
+        .in_memory()
+        .shards(16)
+        .max_active(1_000)
+        .start()
+        .unwrap();
     for key in 0..1_500 {
         assert_eq!(ask(&node.entity("i", &key.to_string()), 1).await, Ok(1));
         assert!(host.local_count() <= 1_000);
@@ -118,7 +124,7 @@ async fn entity_limit_evicts_least_recently_used() {
 async fn watcher_is_notified_when_entity_stops_or_moves() {
     let (network, _hosts) = start(2).await;
     let nodes = network.nodes();
-    let host = nodes[1].entities_with("i", 0_u64, handle).shards(16).start().unwrap();
+    let host = nodes[1].entities_with("i", 0_u64, handle).in_memory().shards(16).start().unwrap();
     let entity = |key: &str| nodes[0].entity("i", key);
     let unknown = entity("nobody").watch().await.unwrap();
     assert_eq!(unknown.cause, Cause::Unknown);
@@ -135,7 +141,7 @@ async fn watcher_is_notified_when_entity_stops_or_moves() {
     assert!(!stops.is_finished() && !moves.is_finished());
     assert_eq!(ask(&entity("stops"), 100).await, Ok(1));
     assert_eq!(stops.await.unwrap(), Cause::Stopped);
-    let _next = nodes[0].entities_with("i", 0_u64, handle).shards(16).start().unwrap();
+    let _next = nodes[0].entities_with("i", 0_u64, handle).in_memory().shards(16).start().unwrap();
     // Let the first host learn about the new host.
     sleep(Duration::from_millis(100)).await;
     host.stop(WAIT).await;
@@ -144,9 +150,9 @@ async fn watcher_is_notified_when_entity_stops_or_moves() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_instance_receives_queued_messages_after_stop_or_panic() {
+async fn queued_messages_see_a_new_state_after_stop_and_the_same_state_after_panic() {
     let (_network, node) = start_single_node().await;
-    let _host = node.entities_with("i", 0_u64, handle).shards(16).start().unwrap();
+    let _host = node.entities_with("i", 0_u64, handle).in_memory().shards(16).start().unwrap();
     let entity = node.entity("i", "a");
     assert_eq!(ask(&entity, 1).await, Ok(1));
     for number in [100_u64, 1, 1] {
@@ -157,6 +163,6 @@ async fn new_instance_receives_queued_messages_after_stop_or_panic() {
     for number in [1_u64, 200, 5] {
         entity.tell(&number).unwrap();
     }
-    assert_eq!(ask(&entity, 0).await, Ok(5));
+    assert_eq!(ask(&entity, 0).await, Ok(8));
     assert_eq!(node.stats().dead_letters_for(Reason::Panicked), 1);
 }

@@ -363,7 +363,7 @@ async fn factory_entity_is_remembered_until_forgotten() {
             }
         };
         let entities: EntitiesBuilder<bool, _> = node.entities("a", factory);
-        entities.shards(64).persist_in(&store).remembered().start().unwrap()
+        entities.shards(64).persist_keys_in(&store).remembered().start().unwrap()
     };
     let node = network.node(0).unwrap();
     let created = Arc::default();

@@ -164,7 +164,7 @@ async fn concurrent_large_shard_transfers_arrive_intact() {
         sleep(Duration::from_millis(millis)).await;
     };
     let host = |node: usize| {
-        nodes[node].entities_with("g", String::new(), work).shards(16).start().unwrap()
+        nodes[node].entities_with("g", String::new(), work).in_memory().shards(16).start().unwrap()
     };
     let ask = async |key: u64, millis: u64| {
         nodes[1].entity("g", &key.to_string()).ask::<u64, u64>(&millis, 10 * WAIT).await
@@ -175,8 +175,12 @@ async fn concurrent_large_shard_transfers_arrive_intact() {
     // Each shard finishes its turns at a different time, while parts of earlier transfers are still
     // in flight.
     for key in 0..KEYS {
-        assert_eq!(ask(key, 1_000 - key).await, Ok(0));
+        assert_eq!(ask(key, 0).await, Ok(0));
     }
+    for key in 0..KEYS {
+        nodes[1].entity("g", &key.to_string()).tell(&(1_000 - key)).unwrap();
+    }
+    sleep(Duration::from_millis(100)).await;
     leaving.stop(10 * WAIT).await;
     for key in 0..KEYS {
         assert_eq!(ask(key, 0).await, Ok(SIZE), "{key}");
@@ -193,7 +197,7 @@ async fn shard_with_oversized_state_does_not_move() {
         cx.reply(&(text.len() as u64)).unwrap();
     };
     let host = |node: usize| {
-        nodes[node].entities_with("g", String::new(), grow).shards(16).start().unwrap()
+        nodes[node].entities_with("g", String::new(), grow).in_memory().shards(16).start().unwrap()
     };
     let mut hosts = vec![host(0)];
     let ask = async |key: &str, size: u64| {
@@ -237,7 +241,8 @@ async fn slow_entities_on_leaving_node_use_deadline_without_blocking_others() {
         reset_checker();
         let (network, _hosts) = start(2).await;
         let nodes = network.nodes();
-        let hosts = [0, 1].map(|node| nodes[node].entities_with("w", 0_u64, add).start().unwrap());
+        let hosts = [0, 1]
+            .map(|node| nodes[node].entities_with("w", 0_u64, add).in_memory().start().unwrap());
         settle(&hosts, &[512, 512]).await;
         let entity = |key: u64| nodes[0].entity("w", &key.to_string());
         for key in 0..400 {

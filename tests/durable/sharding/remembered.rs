@@ -46,7 +46,7 @@ fn host(node: &Node, store: &Store, factory: &Arc<Mutex<Factory>>) -> Entities {
         assert!(!fails, "intentional panic");
         Device
     };
-    node.entities("device", make).shards(16).persist_in(store).remembered().start().unwrap()
+    node.entities("device", make).shards(16).persist_keys_in(store).remembered().start().unwrap()
 }
 
 #[tokio::test(start_paused = true)]

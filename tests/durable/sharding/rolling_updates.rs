@@ -67,7 +67,12 @@ async fn kind_restricted_to_data_centre_runs_only_there() {
     network.members().all_up(4).await;
     let nodes = network.nodes();
     let north = |node: &tellwire::Node| {
-        node.entities_with("n", 0_u64, add).shards(64).data_centre("north").start().unwrap()
+        node.entities_with("n", 0_u64, add)
+            .in_memory()
+            .shards(64)
+            .data_centre("north")
+            .start()
+            .unwrap()
     };
     let hosts: Vec<_> = nodes.iter().map(north).collect();
     settle(&hosts, &[0, 0, 32, 32]).await;

@@ -60,7 +60,8 @@ async fn record_and_watch(entries: &mut Vec<String>, message: WatcherMessage, cx
 }
 
 fn host(node: &Node) -> Entities {
-    let builder = node.entities_with("g", Vec::<String>::new(), record_and_watch).shards(16);
+    let builder =
+        node.entities_with("g", Vec::<String>::new(), record_and_watch).in_memory().shards(16);
     builder.accept::<Terminated>().start().unwrap()
 }
 

@@ -94,12 +94,12 @@ impl Host {
         let handler = move |state: &mut S, command: Command, cx: &mut Context| {
             std::future::ready(handle(state, command, cx, &sender))
         };
-        let mut builder = node.entities_with(kind, S::default(), handler);
+        let mut builder = node.entities_with(kind, S::default(), handler).in_memory();
         if let Some(store) = store {
             let events = node.journal::<S>("orders", store).unwrap();
             builder = builder.persist_in(store).emits(&events).readable().max_attempts(1);
         }
-        let entities = builder.accept::<S>().shards(16).rollback_on_error().start().unwrap();
+        let entities = builder.accept::<S>().shards(16).start().unwrap();
         Self { node, entities, received }
     }
 

@@ -32,7 +32,7 @@ pub(crate) async fn run() {
         *total += 1;
         cx.reply(total)
     };
-    node.entities_with("counter", 0_u64, count).shards(32).start().unwrap();
+    node.entities_with("counter", 0_u64, count).in_memory().shards(32).start().unwrap();
     assert!(node.run_until_signal(20 * SECOND).await.is_clean());
 }
 

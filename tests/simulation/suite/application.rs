@@ -151,7 +151,7 @@ pub(super) fn start_core(node: &Node, store: &Store, world: &World) -> Result<()
     if world.outsiders().contains(&world.host().unwrap()) {
         return Ok(());
     }
-    node.entities_of(host.factory(Counter)).shards(16).start()?;
+    node.entities_of(host.factory(Counter)).in_memory().shards(16).start()?;
     host.leader(node, Target::QuickSingleton).takes_over_quickly().start()?;
     host.leader(node, Target::SlowSingleton).takes_over_slowly().start()?;
     let read = async |ledger: &mut Arc<Ledger>, id: u64, _: &mut Context| ledger.add_event(id);

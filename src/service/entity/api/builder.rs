@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::entities::Entities;
-use super::start::KindOptions;
+use super::start::{KindOptions, Persistence};
 use crate::codec::RemoteMessage;
 use crate::node::mailbox::route::rejecting_acceptor;
 use crate::node::{Actor, Mailbox, Node, Peers};
@@ -22,8 +22,8 @@ use crate::service::takeover::Takeover;
 /// [`Node::entities`] and [`Node::entities_with`] create the builder, and [`start`](Self::start)
 /// makes the node a host of the kind. Every host of a kind should use the same options.
 ///
-/// By default, an entity starts with its first message, stays in memory until its shard moves, and
-/// loses its state if its node crashes. Use `persist_in` to persist the state, and
+/// An entity starts with its first message. A kind with a state must choose where the states are
+/// kept, with [`persist_in`](Self::persist_in) or [`in_memory`](Self::in_memory). Use
 /// [`idle_after`](Self::idle_after) or [`max_active`](Self::max_active) to passivate idle entities.
 ///
 /// # Examples
@@ -38,6 +38,7 @@ use crate::service::takeover::Takeover;
 ///     cx.reply(total)
 /// };
 /// node.entities_with("cart", 0_u64, add)
+///     .in_memory()
 ///     .shards(256)
 ///     .idle_after(Duration::from_secs(30 * 60))
 ///     .start()?;
@@ -170,12 +171,35 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// only one node, so all entities run on that node, and other nodes host no entities of the
     /// kind.
     ///
-    /// For [custom actor types](Node::entities), only the keys are stored, so that the entities can
-    /// be [remembered](Self::remembered).
+    /// The fields of a [custom actor](Node::entities) cannot be stored, so `start` refuses this
+    /// option for such a kind; see [`persist_keys_in`](Self::persist_keys_in).
     ///
     /// [`PersistentEntity`]: crate::entity::PersistentEntity
     pub fn persist_in(mut self, store: &Store) -> Self {
+        self.options.persistence = Some(Persistence::States);
         self.options.store = Some(store.clone());
+        self
+    }
+
+    /// Stores the keys and the effects of [custom actors](Node::entities), or of the actors of
+    /// another framework, but not their fields.
+    ///
+    /// The entities can then be [remembered](Self::remembered), and can use reminders, posts and
+    /// events. The factory creates a new actor after each move or restart. `start` refuses this
+    /// option for a kind with a state.
+    pub fn persist_keys_in(mut self, store: &Store) -> Self {
+        self.options.persistence = Some(Persistence::Keys);
+        self.options.store = Some(store.clone());
+        self
+    }
+
+    /// Keeps the states only in memory, as suits sessions and caches.
+    ///
+    /// A state moves with its shard, but is lost when its host crashes, when the last host stops,
+    /// and when the entity is passivated. Reminders, posts and events are unavailable.
+    pub fn in_memory(mut self) -> Self {
+        self.options.persistence = Some(Persistence::Memory);
+        self.options.store = None;
         self
     }
 
@@ -235,24 +259,12 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         self
     }
 
-    /// Rolls a turn back if the handler returns an error: the state is restored, the staged effects
-    /// and replies are discarded, and an ask fails with the text of the error.
-    ///
-    /// By default, the changes of a closure are kept even after an error, unless the message is a
-    /// reminder or a post. A [`PersistentEntity`] always rolls back.
-    ///
-    /// [`PersistentEntity`]: crate::entity::PersistentEntity
-    pub fn rollback_on_error(mut self) -> Self {
-        self.options.turns.rolls_back = true;
-        self
-    }
-
     /// Lets a persistent entity handle its queued messages while a commit is in flight, and commits
     /// those turns together. This multiplies the throughput of a single key.
     ///
     /// Replies and staged effects still wait for their commit. If a commit fails, all turns that
-    /// have seen its state fail too. However, a handler's direct side effects, such as a `tell` or
-    /// an HTTP request, may now depend on earlier turns that are never stored.
+    /// have seen its state fail too. However, a handler's direct side effects, such as an HTTP
+    /// request, may now depend on earlier turns that are never stored.
     ///
     /// Group commit is the default for a [`PersistentEntity`].
     ///

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::typed::{PersistentEntity, TypedEntityRef};
 use crate::codec::RemoteMessage;
 use crate::node::actor::effect_error::{check_name, encode_payload};
+use crate::node::diagnostics::check_round_trip;
 use crate::node::{Context, EffectError};
 use crate::path::ActorPath;
 use crate::service::entity::host::hints;
@@ -17,6 +18,7 @@ use crate::service::entity::storage::persistence::{EntityStore, Writes};
 use crate::service::entity::storage::request::traced;
 use crate::service::journal::Transaction;
 use crate::store::WriteOp;
+use crate::store::collections::RowChange;
 use crate::store::pending::{Attributes, IMMEDIATE, PendingChange, PendingRow, RowStatus};
 use crate::time::{Schedule, unix_ms};
 
@@ -62,7 +64,7 @@ impl Context {
         if payload.len() > journal.max_bytes {
             return Err(EffectError::TooLarge { size: payload.len(), limit: journal.max_bytes });
         }
-        self.core().diagnostics().check_readable(event, codec, E::MANIFEST, &payload);
+        check_round_trip(event, codec, E::MANIFEST, &payload).map_err(EffectError::Undecodable)?;
         let op = journal.append_op(codec, payload);
         self.stage(op)
     }
@@ -204,6 +206,9 @@ impl Context {
     }
 
     pub(super) fn stage(&mut self, op: WriteOp) -> Result<(), EffectError> {
+        if self.is_forgetting() && is_deleted_by_forget(&op) {
+            return Err(self.fail_after_forget());
+        }
         push_effect(&mut self.extension_mut().writes, op)
     }
 }
@@ -246,6 +251,15 @@ pub(super) fn push_effect(writes: &mut Writes, op: WriteOp) -> Result<(), Effect
     }
     writes.push(op);
     Ok(())
+}
+
+/// Returns whether `op` adds a row or a reminder.
+fn is_deleted_by_forget(op: &WriteOp) -> bool {
+    match op {
+        WriteOp::Pending { change: PendingChange::Put(row), .. } => row.name.is_some(),
+        WriteOp::Rows { change: RowChange::Set { value, .. }, .. } => value.is_some(),
+        _ => false,
+    }
 }
 
 fn post_op(store_id: u128, to: &EntityRef, row: PendingRow) -> Result<WriteOp, EffectError> {

@@ -28,7 +28,7 @@ use crate::service::singleton::Singleton;
 ///     *total += cents;
 ///     cx.reply(total)
 /// };
-/// let carts = node.entities_with("cart", 0_u64, add).start()?;
+/// let carts = node.entities_with("cart", 0_u64, add).in_memory().start()?;
 /// let _: u64 = node.entity("cart", "ada").ask(&250_u64, Duration::from_secs(5)).await?;
 /// assert_eq!(carts.local_count(), 1);
 ///

@@ -25,14 +25,18 @@ impl Node {
     ///     *total += cents;
     ///     cx.reply(total)
     /// };
-    /// node.entities_with("cart", 0_u64, add).start()?;
+    /// node.entities_with("cart", 0_u64, add).in_memory().start()?;
     /// let total: u64 = node.entity("cart", "ada").ask(&250_u64, Duration::from_secs(5)).await?;
     /// assert_eq!(total, 250);
     /// # Ok(()) }
     /// ```
     ///
-    /// Start the kind on every node that should host its entities. By default, the state is held in
-    /// memory, and is lost if the entity's node crashes.
+    /// Start the kind on every node that should host its entities, with either
+    /// [`persist_in`](EntitiesBuilder::persist_in) or [`in_memory`](EntitiesBuilder::in_memory).
+    ///
+    /// Each message is a [turn](crate::entity::PersistentEntity#turns): if the closure returns an
+    /// error or panics, the state and the effects are rolled back. To make that possible, each turn
+    /// encodes the state, so keep the state small.
     pub fn entities_with<S, M, F>(
         &self,
         kind: &str,
@@ -51,8 +55,8 @@ impl Node {
     /// Returns a builder for a kind of entities (sharded actors) with a custom actor type.
     ///
     /// `factory` creates the actor for each key. The actor's state does not move with its shard, so
-    /// the factory creates a new actor after a move. The actor's fields are never stored; for
-    /// persistent state together with dependencies, implement [`PersistentEntity`].
+    /// the factory creates a new actor after a move. The actor's fields are never stored or rolled
+    /// back; for persistent state together with dependencies, implement [`PersistentEntity`].
     ///
     /// [`PersistentEntity`]: crate::entity::PersistentEntity
     pub fn entities<M, A>(

@@ -91,7 +91,7 @@ impl Node {
             ..EntityFactory::new::<Call<P>, _>(move |_| new(initial.lock().clone()))
         };
         let builder = EntitiesBuilder::<_, Hosted<P, S>>::with_defaults(self, kind, factory);
-        P::accept(builder).rollback_on_error().group_commit()
+        P::accept(builder).group_commit()
     }
 }
 

@@ -52,6 +52,8 @@ pub(super) struct KindOptions {
     pub(super) idle: IdleTracker,
     pub(super) max_queued: usize,
     pub(super) from: Option<Peers>,
+    /// `None` until the program has chosen what is stored.
+    pub(super) persistence: Option<Persistence>,
     pub(super) store: Option<Store>,
     pub(super) takes_over_after: Option<Duration>,
     pub(super) takeover: Takeover,
@@ -59,6 +61,14 @@ pub(super) struct KindOptions {
     pub(super) durable: DurableOptions,
     pub(super) turns: TurnOptions,
     pub(super) accepted: Vec<(TypeId, AcceptorFactory)>,
+}
+
+/// What a kind stores.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Persistence {
+    Memory,
+    Keys,
+    States,
 }
 
 type AcceptorFactory = Box<dyn FnOnce(&InboxTarget) -> Box<dyn Acceptor> + Send>;
@@ -93,6 +103,7 @@ impl KindOptions {
             idle: IdleTracker::default(),
             max_queued: 65_536,
             from: None,
+            persistence: None,
             store: None,
             takes_over_after: None,
             takeover: Takeover::Quick,
@@ -123,6 +134,11 @@ impl KindOptions {
         self.durable.check(&self.kind, self.store.as_ref(), |message_type| {
             self.accepted.iter().any(|(accepted, _)| *accepted == message_type)
         })?;
+        self.check_persistence()?;
+        if let Some(codec) = self.factory.codec.as_ref().filter(|_| self.store.is_some()) {
+            let refusal = |why| EntitiesError::StateType { kind: self.kind.clone(), why };
+            (codec.check_format)().map_err(refusal)?;
+        }
         let core = Arc::clone(self.node.core());
         let kinds: Arc<KindRegistry> = core.slots.get().ok_or(EntitiesError::Stopped)?;
         let is_host = self.selector.includes(kinds.cluster.profile());
@@ -147,6 +163,19 @@ impl KindOptions {
         // host.
         kinds.poll_kind(&core, &kind);
         Ok(Entities { node: node.downgrade(), kind, runtime, coordinator, store })
+    }
+
+    /// Fails if the kind would lose data that the program may expect to be stored.
+    fn check_persistence(&self) -> Result<(), EntitiesError> {
+        match (self.persistence, &self.factory.codec) {
+            (None | Some(Persistence::Keys), Some(codec)) if !codec.is_empty => {
+                Err(EntitiesError::StateNotStored { kind: self.kind.clone() })
+            }
+            (Some(Persistence::States), None) => {
+                Err(EntitiesError::NoState { kind: self.kind.clone() })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Makes this node a host of the kind.
@@ -210,7 +239,6 @@ impl KindOptions {
         ));
         // Register the store, so that its errors are reported as problems of this node.
         DeliveryRegistry::of(core).add_store(&store);
-        self.check_state_codec(core, kind);
         if self.factory.codec.is_some() && !self.is_remembered {
             idle = idle.or_timeout(DEFAULT_IDLE_TIMEOUT);
         }
@@ -222,19 +250,6 @@ impl KindOptions {
         let store = EntityStore::new(Arc::clone(&kind.name), store, journals)
             .with_collections(mem::take(&mut self.durable.collections));
         Storage { store: Some(store), dispatcher: Some(dispatcher), store_id, has_file, idle }
-    }
-
-    /// Checks the format of the stored state, or warns if the store would receive no state.
-    fn check_state_codec(&self, core: &Arc<Core>, kind: &Kind) {
-        if let Some(codec) = &self.factory.codec {
-            (codec.check_format)(core);
-        } else if !self.is_remembered {
-            tracing::warn!(
-                kind = %kind.name,
-                "only the keys of these entities are stored, not their fields; implement \
-                 `PersistentEntity` to store a state"
-            );
-        }
     }
 
     /// Creates the runtime, which runs this node's entities of the kind.

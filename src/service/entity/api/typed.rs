@@ -153,8 +153,8 @@ impl Node {
     /// Returns a builder for the kind of a [`PersistentEntity`]. `factory` creates the dependencies
     /// each time an entity is activated.
     ///
-    /// Call `persist_in` on the builder to store the states. Without a store, the states are kept
-    /// in memory and move with their shards, and reminders, posts and events are unavailable.
+    /// Call [`persist_in`](EntitiesBuilder::persist_in) on the builder to store the states, or
+    /// [`in_memory`](EntitiesBuilder::in_memory) if they may be lost.
     pub fn entities_of<E, F>(
         &self,
         factory: F,
@@ -174,9 +174,7 @@ impl Node {
             },
             ..EntityFactory::new::<E::Message, _>(move |_| new(E::State::default()))
         };
-        EntitiesBuilder::<_, Hosted<E>>::new(self, E::KIND, factory)
-            .rollback_on_error()
-            .group_commit()
+        EntitiesBuilder::<_, Hosted<E>>::new(self, E::KIND, factory).group_commit()
     }
 
     /// Returns a typed reference to an entity, regardless of which node runs the entity.

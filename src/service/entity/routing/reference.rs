@@ -46,7 +46,7 @@ use crate::service::routing::{RouteAskError, RouteError};
 ///     *total += cents;
 ///     cx.reply(total)
 /// };
-/// node.entities_with("cart", 0_u64, add).start()?;
+/// node.entities_with("cart", 0_u64, add).in_memory().start()?;
 ///
 /// let cart = node.entity("cart", "ada");
 /// let _: u64 = cart.ask(&250_u64, Duration::from_secs(5)).await?;

@@ -123,8 +123,8 @@ pub(crate) struct StateCodec {
     pub(crate) check_stored: fn(&Core, &Encoded, &dyn Any) -> Result<(), DecodeError>,
     /// Replaces the state of an actor with an earlier state, and keeps the rest of the actor.
     pub(crate) restore: Box<Restore>,
-    /// Reports the type of the state if it is unsafe to store.
-    pub(crate) check_format: fn(&Core),
+    /// Fails if a later build could misread a stored state without an error.
+    pub(crate) check_format: fn() -> Result<(), CodecError>,
     /// Returns this build's format of the state, which is empty without a Rust type.
     #[cfg(feature = "admin")]
     pub(crate) format: fn() -> &'static str,
@@ -134,6 +134,8 @@ pub(crate) struct StateCodec {
     /// compute its index values.
     pub(crate) previous_state: fn(&AnyActor) -> Option<&dyn Any>,
     pub(crate) state_type: std::any::TypeId,
+    /// Whether the state is of a type such as `()`, so that losing it loses nothing.
+    pub(crate) is_empty: bool,
     /// The versions and encodings of the state, in order of preference.
     pub(crate) wire_names: Vec<String>,
     /// Converts a stored state into the first version and encoding that a reader accepts.
@@ -183,10 +185,11 @@ impl StateCodec {
             check_stored: check_stored::<S>,
             #[cfg(feature = "admin")]
             format: format::of::<S>,
-            check_format: crate::service::journal::check_stored_format::<S>,
+            check_format: crate::format::check_storable::<S>,
             state: Box::new(move |actor| state(actor.get())),
             previous_state: |_| None,
             state_type: std::any::TypeId::of::<S>(),
+            is_empty: size_of::<S>() == 0,
             transcode: transcode::<S>,
             convert: None,
             wire_names: state_encodings::<S>().map(wire_name).collect(),

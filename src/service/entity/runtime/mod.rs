@@ -132,8 +132,6 @@ pub(crate) struct RuntimeConfig {
 /// The options that determine how turns end.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct TurnOptions {
-    /// Whether an error from the handler discards the turn's changes.
-    pub(crate) rolls_back: bool,
     /// Whether an entity handles further messages before its earlier turns are committed.
     pub(crate) groups_commits: bool,
     /// The time after which a handler is dropped.
@@ -345,11 +343,7 @@ impl EntityHost for EntityRuntime {
     }
 
     fn is_transactional(&self) -> bool {
-        self.store.is_some() || self.turns.rolls_back
-    }
-
-    fn rolls_back(&self) -> bool {
-        self.turns.rolls_back
+        self.store.is_some() || self.factory.codec.is_some()
     }
 
     fn is_task(&self) -> bool {

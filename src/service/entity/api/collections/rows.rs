@@ -54,8 +54,8 @@ impl<I: RowId, V: RemoteMessage> Rows<'_, I, V> {
     /// Adds or replaces a row. The first row of an entity also stores its state.
     ///
     /// If the turn has read the row, the fields that only another build knows are kept as they are
-    /// for a state. A turn that [forgets](Context::forget) the entity discards its own rows too; to
-    /// start over with new rows, use [`clear`](Self::clear).
+    /// for a state. A call after [`forget`](Context::forget) fails the turn; to start over with new
+    /// rows, use [`clear`](Self::clear).
     ///
     /// # Errors
     ///

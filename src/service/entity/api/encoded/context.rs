@@ -5,16 +5,14 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use crate::codec::CodecEntry;
-use crate::diagnostic::Code;
-use crate::event::OneLine;
 use crate::node::actor::effect_error::{check_name, check_size};
 use crate::node::gate::{Gate, Pass};
 use crate::node::{Context, EffectError, Encoded};
 use crate::service::entity::api::collections::EncodedRows;
 use crate::service::entity::api::task_id::{TaskId, TaskIds};
-use crate::service::entity::error::report;
 use crate::service::entity::routing::reference::EntityRef;
 use crate::service::entity::runtime;
+use crate::service::entity::storage::attempt::LimitSlot;
 use crate::service::entity::storage::declared::Declared;
 use crate::service::entity::storage::lifecycle::timed;
 use crate::service::entity::storage::limit::Limit;
@@ -96,18 +94,18 @@ pub trait ContextExt {
         limit: &Limit,
     ) -> Result<(), EffectError>;
 
-    /// Reports `entity.limit_ignored` if the current task was started without a limit. A
-    /// `Task` with a limit does so itself, so only [encoded tasks](super::tasks_encoded) need
-    /// this call.
-    fn expect_limit(&self);
+    /// Returns the attempt's share of its limit, or `None` unless the turn is a task with a limit.
+    /// A handler that runs outside this task keeps the value until its cleanup has ended.
+    #[must_use]
+    fn limit_slot(&self) -> Option<LimitSlot>;
+
+    /// Applies the host's own limit to an [encoded task](super::tasks_encoded) that has none. The
+    /// future then never completes: the host drops the handler, and runs the task under the limit.
+    fn apply_limit(&mut self, limit: Limit) -> impl Future<Output = ()> + Send;
 
     /// Returns the access to this entity's encoded collections, or `None` if the kind has no
     /// collections.
     fn rows_encoded(&mut self) -> Option<EncodedRows>;
-
-    /// Raises the diagnostic `entity.rows_overlooked`, because the handler has listed a page of the
-    /// collection and has ignored the rows that it could not decode.
-    fn report_overlooked_rows(&self, collection: &str);
 
     /// Supplies the values of the new state, for each of the
     /// [`index_names`](super::EncodedEntity::index_names). A turn of an entity with indexes
@@ -184,25 +182,16 @@ impl ContextExt for Context {
         self.post_task(task, self.wrap_encoded(request)?, Some(limit))
     }
 
-    fn expect_limit(&self) {
-        let unlimited = self.attempt().filter(|attempt| !attempt.is_limited);
-        if let Some((attempt, task)) = unlimited.zip(self.entity()) {
-            let message = "tasks were started without the limit that their host declares";
-            let detail = format!("most recently by the kind `{}`", OneLine(&attempt.sender.kind));
-            report(self.core(), &task.kind, Code::EntityLimitIgnored, message, detail);
-        }
+    fn limit_slot(&self) -> Option<LimitSlot> {
+        self.attempt()?.slot.clone()
+    }
+
+    fn apply_limit(&mut self, limit: Limit) -> impl Future<Output = ()> + Send {
+        self.move_under_limit(limit)
     }
 
     fn rows_encoded(&mut self) -> Option<EncodedRows> {
         EncodedRows::new(self)
-    }
-
-    fn report_overlooked_rows(&self, collection: &str) {
-        if let Some(entity) = self.entity() {
-            let message = "a turn has ignored the undecodable rows of a page";
-            let detail = format!("collection `{collection}`");
-            report(self.core(), &entity.kind, Code::EntityRowsOverlooked, message, detail);
-        }
     }
 
     fn set_index_values(&mut self, values: Vec<Vec<String>>) {
@@ -257,7 +246,7 @@ pub async fn untimed<F: Future>(wait: F) -> F::Output {
 
 impl Context {
     fn wrap_encoded(&self, request: EncodedRequest) -> Result<Request, EffectError> {
-        self.entity_store()?;
+        self.check_may_request()?;
         self.check_accepts_encoded(&request.then)?;
         self.wrap_request(request.message.into(), request.then.into(), request.accepted)
     }

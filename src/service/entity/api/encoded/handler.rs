@@ -133,7 +133,7 @@ pub fn entities_encoded<H: EncodedEntity>(
         let index = Index { name: name.into(), values: Box::new(values) };
         builder.options.add_index(index, TypeId::of::<EncodedState>(), "EncodedState");
     }
-    builder.rollback_on_error().group_commit()
+    builder.group_commit()
 }
 
 impl<H> Hosted<H> {
@@ -173,10 +173,11 @@ fn state_codec<H: EncodedEntity>(handler: &Arc<H>, initial: &Encoded) -> StateCo
         check_stored: |_, _, _| Ok(()),
         #[cfg(feature = "admin")]
         format: || "",
-        check_format: |_| {},
+        check_format: || Ok(()),
         state: Box::new(|actor| &actor.get::<Hosted<H>>().state),
         previous_state: |actor| Some(actor.get::<Hosted<H>>().previous.as_deref()? as &dyn Any),
         state_type: TypeId::of::<EncodedState>(),
+        is_empty: false,
         transcode: |_, _, _| None,
         convert: Some(converter(Arc::clone(handler))),
         wire_names: names.unwrap_or_else(|| vec![initial.wire_name.clone()]),

@@ -12,3 +12,4 @@ pub use super::reads::find_encoded;
 pub use super::task_id::TaskIds;
 pub use super::tasks::tasks_encoded;
 pub use super::verify::{StoreExt, Verdict, VerifyBuilderExt};
+pub use crate::service::entity::storage::attempt::LimitSlot;

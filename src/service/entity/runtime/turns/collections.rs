@@ -4,18 +4,15 @@ use std::sync::Arc;
 
 use super::commit::Pipeline;
 use super::turn::{Interruption, TurnEnd};
-use crate::diagnostic::Code;
-use crate::event::OneLine;
 use crate::node::actor::entity::Handled;
 use crate::node::actor::staged::FinishedTurn;
 use crate::node::{Context, EntityId};
-use crate::service::entity::error::report;
 use crate::service::entity::runtime::EntityRuntime;
 use crate::service::entity::runtime::actor::BoxFuture;
 use crate::service::entity::runtime::dispatch::shard::Cached;
 use crate::service::entity::runtime::dispatch::task::{Absence, Task};
 use crate::service::entity::storage::collections::RowView;
-use crate::service::entity::storage::persistence::{PersistError, Version, Writes};
+use crate::service::entity::storage::persistence::{PersistError, Version};
 
 impl EntityRuntime {
     /// Returns a new view if the kind has collections.
@@ -33,16 +30,6 @@ impl Task {
         if !self.pipeline.as_deref().is_some_and(Pipeline::has_turns) {
             rows.reset(cached.actor.revision(), cached.version != Version::NONE);
         }
-    }
-
-    /// Reports the rows that a turn has put although it forgets the entity.
-    pub(crate) fn report_discarded_rows(&self, effects: &Writes) {
-        let Some(collection) = RowView::collection_with_put(effects.ops()) else { return };
-        let EntityId { kind, key, .. } = &self.access.entity;
-        let message = "a turn has called `put` and `forget`, which discards the new rows too; to \
-            delete only the old rows, call `clear` on the collection";
-        let detail = format!("most recently `{}` of `{}`", OneLine(collection), OneLine(key));
-        report(&self.access.core, kind, Code::EntityRowsDiscarded, message, detail);
     }
 
     /// Ends a turn like a failed commit, because a read of its rows has failed. The handler may

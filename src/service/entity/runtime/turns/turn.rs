@@ -15,14 +15,13 @@ use super::timeout::{Call, within};
 use crate::diagnostic::Code;
 use crate::event::{OneLine, Reason};
 use crate::node::actor::entity::Handled;
-use crate::node::actor::staged::{Failure, FinishedTurn};
+use crate::node::actor::staged::{EntityHost, Failure, FinishedTurn};
 use crate::node::{Context, Envelope};
 use crate::service::entity::error::report;
 use crate::service::entity::runtime::actor::BoxFuture;
 use crate::service::entity::runtime::dispatch::message::AnyMessage;
 use crate::service::entity::runtime::dispatch::shard::Cached;
 use crate::service::entity::runtime::dispatch::task::{Absence, Task};
-use crate::service::entity::runtime::factory::Hooks;
 use crate::service::entity::storage::collections::RowView;
 use crate::service::entity::storage::persistence::{IndexValues, PersistError, Writes};
 
@@ -120,7 +119,7 @@ impl Task {
         if let Some(rows) = &self.rows {
             self.align_rows(rows, &cached);
         }
-        let must_succeed = runtime.turns.rolls_back || consume.is_some();
+        let must_succeed = runtime.is_transactional();
         Some(OpenTurn { cached, consume, must_succeed, call: Call::Handler })
     }
 
@@ -236,7 +235,6 @@ impl Task {
         let forgets = handled == Handled::Stops { deletes_state: true };
         let mut change = Change::default();
         if forgets {
-            self.report_discarded_rows(&effects);
             self.snapshot = None;
             change.state = Some(None);
         } else if !finished.is_refused {
@@ -359,8 +357,7 @@ impl Task {
         self.flush().await;
         let runtime = &self.access.runtime;
         // Without a store, the snapshot is the only good copy of the state.
-        let is_kept =
-            runtime.store.is_none() && matches!(runtime.factory.hooks, Hooks::PerActivation { .. });
+        let is_kept = runtime.store.is_none() && runtime.factory.codec.is_some();
         if let Some(mut cached) = self.cached.take() {
             let is_restored = is_kept && self.restore(&mut cached);
             self.cached = Some(cached);
