@@ -100,8 +100,11 @@ impl Entities {
         self.states()?.1.edit(key, Action::Erase { version: None }, wait).await
     }
 
-    /// Starts to rebuild the indexes that this host declares, as is needed after an index function
-    /// has changed without a new name. Queries fail with `IndexBuilding` until the build ends.
+    /// Starts to rebuild the indexes that this host declares. Queries fail with `IndexBuilding`
+    /// until the build ends.
+    ///
+    /// The hosts rebuild an index by themselves after its function has changed. This call is needed
+    /// if the index then differs from its function again.
     ///
     /// # Errors
     ///
