@@ -346,18 +346,15 @@ async fn smallest_messages_carry_the_longest_names_and_a_larger_message_is_a_gap
 
 #[cfg(all(feature = "entities", feature = "store"))]
 #[tokio::test(start_paused = true)]
-async fn entity_kind_that_joins_a_group_is_reported() {
-    use tellwire::diagnostic::Code;
-
+async fn entity_cannot_join_a_group() {
     let network = Network::builder(1).seeds([0]).start().await.unwrap();
     let node = network.node(0).unwrap();
     let join = async |_: &mut u32, _: u32, cx: &mut Context| {
         cx.reply(&cx.group("room").join(cx.path()).is_ok())
     };
-    node.entities_with("player", 0, join).start().unwrap();
-    assert_eq!(node.entity("player", "ada").ask(&0_u32, LONG).await, Ok(true));
-    let problems = crate::common::diagnostics::explained(&node).await;
-    assert!(problems.iter().any(|problem| problem.code == Code::GroupEntityJoined), "{problems:?}");
+    node.entities_with("player", 0, join).in_memory().start().unwrap();
+    assert_eq!(node.entity("player", "ada").ask(&0_u32, LONG).await, Ok(false));
+    assert!(node.group("room").members().is_empty());
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize, RemoteMessage)]

@@ -110,6 +110,12 @@ pub enum GroupError {
         /// The name of the group.
         name: String,
     },
+    /// The path is that of an entity kind, where a message without a key reaches no entity.
+    #[error("entities at {path} cannot join a group; reach an entity with a post or a journal")]
+    Entity {
+        /// The path of the kind.
+        path: ActorPath,
+    },
     /// No actor is registered at the path, or the actor has terminated.
     #[error("no actor is registered at {path}")]
     NotRegistered {

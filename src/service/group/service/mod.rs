@@ -22,8 +22,6 @@ use super::publish::Hub;
 use super::topic::{Incarnation, Selector, Topic, View};
 use crate::address::{Address, Uid};
 use crate::deterministic::{HashMap, HashSet};
-use crate::diagnostic::{Code, Diagnostic, Subject, SubjectKind};
-use crate::event::OneLine;
 use crate::membership::profile::Profile;
 use crate::node::cluster::Cluster;
 use crate::node::core::Core;
@@ -235,14 +233,10 @@ impl Groups {
         if self.is_singleton_group(name) {
             return Err(GroupError::Singleton { name: name.to_owned() });
         }
-        let write = self.join_unchecked(name, path.clone())?;
-        if let Some(core) = self.core.upgrade().filter(|_| path.local().starts_with(ENTITIES)) {
-            let subject = Subject::new(SubjectKind::Actor, &path);
-            let message = "has joined a group, but messages to a whole entity kind reach no entity";
-            let problem = Diagnostic::new(Code::GroupEntityJoined, subject, message);
-            core.diagnostics().report(problem.with_detail(format!("group `{}`", OneLine(name))));
+        if path.local().starts_with(ENTITIES) {
+            return Err(GroupError::Entity { path });
         }
-        Ok(write)
+        self.join_unchecked(name, path)
     }
 
     /// Adds a local actor to a group, without rejecting the groups of singletons. A singleton uses
