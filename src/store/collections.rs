@@ -60,16 +60,6 @@ impl Revision {
     pub(crate) fn from_random(random: u64) -> Self {
         Self(random >> 2 | 1)
     }
-
-    /// Returns a revision for an entity that has changed rows before their
-    /// [type of ID](super::id_types) was verified. Only such a revision is even, in every release.
-    pub(crate) fn unverified_from_random(random: u64) -> Self {
-        Self((random >> 3 | 1) << 1)
-    }
-
-    pub(crate) fn is_unverified(self) -> bool {
-        self != Self::NONE && self.0 & 1 == 0
-    }
 }
 
 impl From<u64> for Revision {

@@ -1,7 +1,5 @@
 //! Builds that declare another type of IDs for a collection.
 
-use std::time::Duration;
-
 use futures_util::future::join_all;
 use tellwire::bindings::EntitiesBuilderExt;
 use tellwire::diagnostic::Code;
@@ -9,17 +7,15 @@ use tellwire::entity::{Collection, EntitiesError, ReadError, Span, TypedEntityRe
 use tellwire::node::EffectError;
 use tellwire::prelude::*;
 use tellwire::testkit::SimulatedDatabase;
-use tokio::time::sleep;
+use tellwire::transport::InProcessNetwork;
 
 use super::{ALL, Host, KEY, NAMES, Notebook, Step, Steps, notebooks, put, rows};
-use crate::fixtures::{Backend, WAIT, eventually, problem, single_node};
+use crate::fixtures::{Backend, WAIT, eventually, single_node};
 use crate::formats::unpack;
 
 const BY_TEXT: Collection<String, String> = Collection::new("lines");
 /// The reply for [`EffectError::RowIdType`].
 const OTHER_TYPE: &str = "other type";
-/// The virtual time within which an audit ends.
-const AUDIT: Duration = Duration::from_secs(120);
 
 #[tokio::test]
 async fn other_type_is_refused_only_while_the_collection_has_rows() {
@@ -73,30 +69,7 @@ async fn rows_are_found_behind_many_entities_without_any() {
 }
 
 #[tokio::test]
-async fn rows_that_an_earlier_release_has_added_are_reported_by_both_builds() {
-    let Some(backend) = Backend::database() else { return };
-    let store = backend.open().await;
-    let host = Host::on(single_node().await, &store);
-    host.run(&[put(7, "paid"), Step::Count]).await;
-    host.stop().await;
-    // The only text follows 1,100 entities with numbers.
-    backend.sql(
-        "INSERT INTO tellwire.entities (kind, slot, key, format, state, generation) \
-            SELECT kind, 0, n::text, format, state, generation \
-            FROM tellwire.entities, generate_series(1, 1100) n; \
-         INSERT INTO tellwire.rows SELECT kind, n::text, generation, name, id, format, value \
-            FROM tellwire.rows, generate_series(1, 1100) n; \
-         UPDATE tellwire.rows SET id = decode('0137', 'hex') WHERE key = 'ada'",
-    );
-    let host = Host::on(single_node().await, &store);
-    eventually(async || problem(&host.node, Code::EntityRowIdsMixed).await).await;
-    host.stop().await;
-    let node = start_by_text(&store).await.unwrap();
-    eventually(async || problem(&node, Code::EntityRowIdsMixed).await).await;
-}
-
-#[tokio::test]
-async fn rows_of_both_types_are_reported_and_pages_have_the_declared_type() {
+async fn rows_that_another_build_writes_after_the_start_never_look_missing() {
     for backend in Backend::all() {
         let store = backend.open().await;
         // Both builds start while the collection is empty.
@@ -105,20 +78,31 @@ async fn rows_of_both_types_are_reported_and_pages_have_the_declared_type() {
         let node = start_by_text(&store).await.unwrap();
         host.run(&[put(7, "paid")]).await;
         host.stop().await;
-        assert_eq!(put_text(&node, "7").await, "7");
-        node.shutdown(WAIT).await;
+        assert_eq!(ask(&node, KEY, "get").await, OTHER_TYPE);
+        assert_eq!(ask(&node, "new", "7").await, "7");
+    }
+}
 
+#[tokio::test]
+async fn entity_with_rows_of_both_types_is_unreadable_until_it_is_cleared() {
+    for backend in Backend::all() {
+        let store = backend.open().await;
+        mix(&store, &store).await;
         let node = start_by_text(&store).await.unwrap();
-        eventually(async || problem(&node, Code::EntityRowIdsMixed).await).await;
-        assert_eq!(put_text(&node, "8").await, "7,8");
-        node.shutdown(WAIT).await;
+        assert_eq!(ask(&node, KEY, "put").await, "");
+        assert_eq!(ask(&node, KEY, "8").await, OTHER_TYPE);
+        let page = node.entity("notebook", KEY).read_rows(BY_TEXT, Span::all(), WAIT).await;
+        assert_eq!(page.unwrap_err(), ReadError::RowIdType("lines".to_owned()));
+        #[cfg(feature = "admin")]
+        {
+            use tellwire::admin::{Admin, RowFilter};
 
-        let host = Host::on(single_node().await, &store);
-        eventually(async || problem(&host.node, Code::EntityRowIdsMixed).await).await;
-        assert_eq!(host.lines().await, rows([(7, "paid")]));
-        host.run(&[Step::Clear, put(1, "new")]).await;
-        host.stop().await;
-        assert_refused(&store).await;
+            let admin = Admin::new(&node, &node.address()).unwrap();
+            let listing = admin.rows("notebook", KEY, "lines", RowFilter::default()).await;
+            assert_eq!(listing.unwrap().rows.len(), 2);
+        }
+        assert_eq!(put_text(&node, "clear").await, "");
+        assert_eq!(put_text(&node, "9").await, "9");
     }
 }
 
@@ -137,41 +121,20 @@ async fn rows_of_another_type_never_look_missing_after_a_start_during_an_outage(
     for command in ["get", "7", "put", "get"] {
         assert_eq!(ask(&node, KEY, command).await, if command == "put" { "" } else { OTHER_TYPE });
     }
-    // The new rows convince neither the audit nor the next start that the store was mixed.
-    sleep(AUDIT).await;
-    assert!(problem(&node, Code::EntityRowIdsMixed).await.is_some());
-    assert_eq!(ask(&node, KEY, "get").await, OTHER_TYPE);
     node.shutdown(WAIT).await;
     let node = start_by_text(&database.connect().store()).await.unwrap();
-    sleep(AUDIT).await;
     assert_eq!(ask(&node, KEY, "get").await, OTHER_TYPE);
     assert_eq!(ask(&node, "new", "8").await, "7,8");
     node.shutdown(WAIT).await;
 
     let host = Host::on(single_node().await, &database.connect().store());
-    assert_eq!(host.run(&[ALL]).await, rows::<1, Vec<_>>([(7, "paid")]));
+    let read = Steps(vec![ALL]);
+    assert!(host.node.entity_of::<Notebook>(KEY).ask(&read, WAIT).await.is_err());
     host.stop().await;
     let node = start_by_text(&database.connect().store()).await.unwrap();
     assert_eq!(ask(&node, KEY, "get").await, OTHER_TYPE);
     assert_eq!(ask(&node, KEY, "clear").await, "");
     assert_eq!(put_text(&node, "9").await, "9");
-    node.shutdown(WAIT).await;
-
-    // No number is left, so a later deploy that declares numbers is a mistake again.
-    let node = start_by_text(&database.connect().store()).await.unwrap();
-    assert_eq!(ask(&node, "new", "put").await, "");
-    sleep(AUDIT).await;
-    node.shutdown(WAIT).await;
-    let connection = database.connect();
-    connection.cut();
-    let host = Host::on(single_node().await, &connection.store());
-    connection.restore();
-    let write = Steps(vec![put(1, "paid")]);
-    host.node.entity_of::<Notebook>("newer").ask(&write, WAIT).await.unwrap().unwrap();
-    host.stop().await;
-    let host = Host::on(single_node().await, &database.connect().store());
-    let read = Steps(vec![ALL]);
-    assert!(host.node.entity_of::<Notebook>(KEY).ask(&read, WAIT).await.is_err());
 }
 
 #[tokio::test(start_paused = true)]
@@ -180,27 +143,8 @@ async fn mixed_store_works_after_a_start_during_an_outage() {
     mix(&database.connect().store(), &database.connect().store()).await;
     let node = start_during_outage(&database).await;
     assert_eq!(ask(&node, "new", "7").await, "7");
-    sleep(AUDIT).await;
-    assert_eq!(put_text(&node, "8").await, "8");
-}
-
-#[tokio::test]
-async fn mixed_store_works_after_its_only_row_of_the_declared_type_is_rewritten() {
-    let Some(backend) = Backend::database() else { return };
-    let store = backend.open().await;
-    mix(&store, &store).await;
-    // Only the scan needs this function.
-    backend.sql("ALTER FUNCTION pg_catalog.substr(bytea, int, int) RENAME TO hidden");
-    let node = start_by_text(&store).await.unwrap();
+    assert_eq!(ask(&node, "old", "8").await, "7,8");
     assert_eq!(ask(&node, KEY, "get").await, OTHER_TYPE);
-    // The second collection stays unverified, so the commit marks the entity.
-    assert_eq!(ask(&node, "old", "put").await, "");
-    assert_eq!(ask(&node, KEY, "get").await, "");
-    node.shutdown(WAIT).await;
-
-    backend.sql("ALTER FUNCTION pg_catalog.hidden(bytea, int, int) RENAME TO substr");
-    let node = start_by_text(&store).await.unwrap();
-    assert_eq!(ask(&node, KEY, "get").await, "");
 }
 
 #[tokio::test]
@@ -227,25 +171,23 @@ async fn mixed_store_starts_although_its_scan_is_slow() {
     let node = start_by_text(&store).await.unwrap();
     backend.sql("DROP VIEW tellwire.rows; ALTER TABLE tellwire.hidden RENAME TO rows");
     assert_eq!(ask(&node, "new", "7").await, "7");
-    eventually(async || (ask(&node, "1", "get").await != OTHER_TYPE).then_some(())).await;
+    assert_eq!(ask(&node, KEY, "get").await, "");
 }
 
 #[tokio::test]
-async fn failing_scans_are_reported() {
-    for (table, work) in [("rows", "types of IDs"), ("pending", "due messages")] {
-        let Some(backend) = Backend::database() else { return };
-        let store = backend.open().await;
-        backend.sql(&format!("ALTER TABLE tellwire.{table} RENAME TO hidden"));
-        let host = Host::on(single_node().await, &store);
-        // Other background work fails with the same code.
-        eventually(async || {
-            let problems = host.node.cluster().explain().await.unwrap().diagnostics();
-            problems.into_iter().find(|problem| {
-                problem.code == Code::StoreUpkeepFailed && problem.message.contains(work)
-            })
+async fn failing_scan_is_reported() {
+    let Some(backend) = Backend::database() else { return };
+    let store = backend.open().await;
+    backend.sql("ALTER TABLE tellwire.pending RENAME TO hidden");
+    let host = Host::on(single_node().await, &store);
+    // Other background work fails with the same code.
+    eventually(async || {
+        let problems = host.node.cluster().explain().await.unwrap().diagnostics();
+        problems.into_iter().find(|problem| {
+            problem.code == Code::StoreUpkeepFailed && problem.message.contains("due messages")
         })
-        .await;
-    }
+    })
+    .await;
 }
 
 /// Stores a number in the entity [`KEY`], and a text in the entity `old`.
@@ -290,7 +232,12 @@ async fn start_by_text(store: &Store) -> Result<Node, EntitiesError> {
         };
         Ok::<_, BoxError>(cx.reply(&reply)?)
     };
-    let node = single_node().await;
+    let node = Node::builder("Test").preset(Preset::Local).transport(InProcessNetwork::new());
+    #[cfg(feature = "admin")]
+    let node = node.admin(tellwire::node::Peers::Any);
+    let node = node.listen("mem://node:1").start().await.unwrap();
+    node.cluster().join([node.address()]).await.unwrap();
+    node.cluster().when_up().await.unwrap();
     let builder = node.entities_with("notebook", 0_u64, handle).shards(16).persist_in(store);
     builder.readable().collection(BY_TEXT).collection(NAMES).start()?;
     Ok(node)

@@ -131,9 +131,16 @@ impl Inspector {
         range.limit = page.limit.unwrap_or(range.limit);
         let selection =
             RowSelection { collection: collection.into(), range, max_bytes: PAGE_BYTES };
-        let rows = self.states.rows(&key.into(), selection, from_ref(&declared.json_name)).await;
-        let rows = rows.map_err(|refusal| ReadError::from(refusal).to_string())?;
-        let rows = rows.ok_or_else(|| ReadError::RowIdType(collection.to_owned()).to_string())?;
+        let key = key.into();
+        let refused = |refusal| ReadError::from(refusal).to_string();
+        let rows = self.states.rows(&key, selection, from_ref(&declared.json_name)).await;
+        let rows = rows.map_err(refused)?;
+        // No program can read an entity with both types of ID, so an operator must be able to.
+        if rows.rows.is_empty()
+            && self.states.hides_rows(&key, collection).await.map_err(refused)?
+        {
+            return Err(ReadError::RowIdType(collection.to_owned()).to_string());
+        }
         let listed = |Row { value, state, .. }| {
             let fields = by_name(&state.format, &state.bytes.0);
             (id_text(&value), Shown::new(state, fields))

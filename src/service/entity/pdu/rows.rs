@@ -253,7 +253,6 @@ impl IdType {
     }
 }
 
-/// The names are part of the stored [records](crate::store::id_types::IdRecord).
 impl fmt::Display for IdType {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {

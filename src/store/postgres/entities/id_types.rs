@@ -30,9 +30,7 @@ impl PostgresBackend {
         let mut page = IdPage::default();
         for row in &rows {
             let ends = [2, 3].map(|column| row.get::<_, Option<&[u8]>>(column));
-            for id in ends.into_iter().flatten() {
-                page.add(id, number(row, 4).into());
-            }
+            page.types.extend(ends.into_iter().flatten().filter_map(<[u8]>::first));
         }
         let last = rows.last().filter(|_| rows.len() == MAX_SCANNED);
         page.next = last.map(|row| IdCursor { slot: number(row, 0), key: unescape(row.get(1)) });
@@ -47,7 +45,6 @@ const SCAN: &str = "SELECT e.slot, e.key, \
     (SELECT substr(it.id, 1, 1) FROM tellwire.rows it WHERE it.kind = $1 AND it.key = e.key \
         AND it.generation = e.generation AND it.name = $2 ORDER BY it.id LIMIT 1), \
     (SELECT substr(it.id, 1, 1) FROM tellwire.rows it WHERE it.kind = $1 AND it.key = e.key \
-        AND it.generation = e.generation AND it.name = $2 ORDER BY it.id DESC LIMIT 1), \
-    e.revision \
+        AND it.generation = e.generation AND it.name = $2 ORDER BY it.id DESC LIMIT 1) \
     FROM tellwire.entities e WHERE e.kind = $1 AND (e.slot, e.key) > ($3, $4) \
     ORDER BY e.slot, e.key LIMIT $5";

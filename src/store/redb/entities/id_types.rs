@@ -29,14 +29,14 @@ fn scan(read: &ReadTransaction, query: &IdQuery) -> Result<IdPage, DbError> {
         if *kind != *query.kind {
             break;
         }
-        let (generation, revision) = stamp.value();
+        let (generation, _) = stamp.value();
         let [start, end] =
             [&[][..], &[u8::MAX][..]].map(|id| (kind, key, generation, &*query.collection, id));
         let mut range = rows.range(start..end)?;
         for row in [range.next(), range.next_back()].into_iter().flatten() {
             let (row_key, _) = row?;
             let (.., id) = row_key.value();
-            page.add(id, revision.into());
+            page.types.extend(id.first());
         }
         if index + 1 == MAX_SCANNED {
             page.next = Some(IdCursor { slot: 0, key: key.to_owned() });

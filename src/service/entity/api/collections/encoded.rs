@@ -15,7 +15,7 @@ use crate::service::entity::api::effects::push_effect;
 use crate::service::entity::pdu::rows::sealed::Encode;
 use crate::service::entity::pdu::rows::{RowId, Span};
 use crate::service::entity::pdu::to_untyped;
-use crate::service::entity::storage::collections::{DeclaredCollection, RowView, Verification};
+use crate::service::entity::storage::collections::{DeclaredCollection, RowView};
 use crate::service::entity::storage::persistence::Writes;
 use crate::store::EncodedState;
 
@@ -31,7 +31,6 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilderExt for EntitiesBuilder<T, A
         self.options.add_collection(DeclaredCollection {
             name: name.into(),
             id_type: I::TYPE,
-            verification: Verification::default(),
             value_type: TypeId::of::<Encoded>(),
             transcode: |_, _, _| None,
             #[cfg(feature = "admin")]

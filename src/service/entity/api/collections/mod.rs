@@ -16,10 +16,7 @@ use crate::codec::{DecodeError, RemoteMessage};
 use crate::node::Actor;
 use crate::service::entity::pdu::rows::RowId;
 use crate::service::entity::runtime::factory::transcode;
-use crate::service::entity::storage::collections::{
-    DeclaredCollection, MAX_NAME_BYTES, Verification,
-};
-use crate::service::journal::check_stored_format;
+use crate::service::entity::storage::collections::{DeclaredCollection, MAX_NAME_BYTES};
 
 /// A sorted map from IDs `I` to values `V`, of which each entity of a kind has its own.
 ///
@@ -139,11 +136,13 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// The type of the IDs can change only while the collection has no rows. [`start`](Self::start)
     /// checks the stored rows, and blocks meanwhile, usually for one read per collection.
     pub fn collection<I: RowId, V: RemoteMessage>(mut self, collection: Collection<I, V>) -> Self {
-        check_stored_format::<V>(self.options.node.core());
+        if let Err(error) = crate::format::check_storable::<V>() {
+            let refusal = (collection.name.to_owned(), error.to_string());
+            self.options.durable.invalid_collection.get_or_insert(refusal);
+        }
         self.options.add_collection(DeclaredCollection {
             name: collection.name.into(),
             id_type: I::TYPE,
-            verification: Verification::default(),
             value_type: TypeId::of::<V>(),
             transcode: transcode::<V>,
             #[cfg(feature = "admin")]

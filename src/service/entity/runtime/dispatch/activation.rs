@@ -15,7 +15,6 @@ use crate::service::entity::runtime::EntityRuntime;
 use crate::service::entity::runtime::actor::AnyActor;
 use crate::service::entity::runtime::turns::access::Access;
 use crate::service::entity::runtime::turns::turn::{Input, TurnEnd};
-use crate::service::entity::storage::collections::{endangers_proof, keep_proof};
 use crate::service::entity::storage::persistence::{
     Commit, PersistError, Stored, Version, version_of,
 };
@@ -101,12 +100,6 @@ impl Task {
             self.absence = Absence::Retired;
             return Ok(());
         }
-        let store = runtime.store.as_ref();
-        if let Some(store) = store.filter(|own| endangers_proof(own.collections(), stored.revision))
-        {
-            let kept = keep_proof(&access.core, store.store(), &access.entity, store.collections());
-            Box::pin(kept).await.map_err(PersistError::from_store)?;
-        }
         access.core.gate.opened(self.pass).await;
         let mut actor = runtime.build_actor(&access.core, &access.entity, stored.state.as_ref())?;
         actor.set_revision(stored.revision);
@@ -178,16 +171,15 @@ impl Access {
 }
 
 impl EntityRuntime {
-    /// Returns the state of an actor in its stored form, or `None` if the kind neither stores nor
-    /// rolls back states. For a custom actor type, the state is empty, because only the key is
-    /// stored.
+    /// Returns the state of an actor in its stored form, or `None` if the kind has neither a state
+    /// nor a store. For a custom actor type, the state is empty, because only the key is stored.
     pub(crate) fn encode_state(
         &self,
         core: &Core,
         actor: &AnyActor,
     ) -> Result<Option<Encoded>, PersistError> {
         match &self.factory.codec {
-            _ if self.store.is_none() && !self.turns.rolls_back => Ok(None),
+            None if self.store.is_none() => Ok(None),
             Some(codec) => (codec.encode_stored)(actor, core)
                 .map(Some)
                 .map_err(|error| PersistError::Unencodable(error.to_string())),

@@ -1,14 +1,12 @@
 //! The collections of a kind: their declarations, and the deletion of forgotten rows.
 
 mod overlay;
-mod verification;
 mod view;
 
 use std::any::TypeId;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use self::verification::{Verification, endangers_proof, keep_proof, set_record};
 pub(crate) use self::view::{RowView, UnknownFields};
 use super::store_clock::StoreClock;
 use super::upkeep;
@@ -22,7 +20,6 @@ use crate::store::{EncodedState, Store};
 pub(crate) struct DeclaredCollection {
     pub(crate) name: Arc<str>,
     pub(crate) id_type: IdType,
-    pub(crate) verification: Verification,
     /// The type of the values, which is `Encoded` for a kind without Rust types.
     pub(crate) value_type: TypeId,
     /// Converts a stored value into the first version and encoding that a reader accepts.
@@ -52,6 +49,12 @@ impl DeclaredCollection {
             is_reversed,
             limit,
         }
+    }
+
+    /// Returns the query for one row with the other type of ID, which every other query misses.
+    pub(crate) fn other_type_query(&self, kind: &Arc<str>, key: &Arc<str>) -> RowQuery {
+        let range = RowRange { limit: 1, ..RowRange::all() };
+        self.query(kind, key, range.of_type(self.id_type.other()))
     }
 }
 

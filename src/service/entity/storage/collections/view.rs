@@ -16,7 +16,6 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::overlay::Overlay;
-use super::verification::are_verified;
 use super::{DeclaredCollection, EncodedPage};
 use crate::format::KeptFields;
 use crate::node::clock::now;
@@ -53,6 +52,8 @@ struct Layers {
     open: Option<Layer>,
     /// Whether a state is stored or staged.
     has_state: bool,
+    /// The collections that are known to have no stored row with the other type of ID.
+    checked: BTreeSet<Arc<str>>,
 }
 
 /// The changes of one commit.
@@ -124,18 +125,10 @@ impl RowView {
         !self.layers.lock().has_state && changes_in(ops).any(|(.., value)| value.is_some())
     }
 
-    /// Returns the collection of a row that these writes put, and do not remove again.
-    pub(crate) fn collection_with_put(ops: &[WriteOp]) -> Option<&str> {
-        let mut exists = BTreeMap::new();
-        exists.extend(changes_in(ops).map(|(name, id, value)| ((name, id), value.is_some())));
-        exists.into_iter().find_map(|((name, _), exists)| exists.then_some(&**name))
-    }
-
     /// Adds a turn to the open batch.
     pub(crate) fn stage(&self, ops: &[WriteOp], stores_state: bool, random: impl Fn() -> u64) {
         let mut layers = self.layers.lock();
         layers.has_state |= stores_state;
-        let latest = layers.in_flight.as_ref().map_or(layers.committed, |layer| layer.revision);
         for (collection, id, value) in changes_in(ops) {
             let has_rows = layers.committed != Revision::NONE
                 || layers.in_flight.is_some()
@@ -144,10 +137,8 @@ impl RowView {
             if value.is_none() && !has_rows {
                 continue;
             }
-            let new = || Layer {
-                revision: self.next_revision(latest, random()),
-                changes: BTreeMap::new(),
-            };
+            let new =
+                || Layer { revision: Revision::from_random(random()), changes: BTreeMap::new() };
             let changes = layers.open.get_or_insert_with(new).changes.entry(Arc::clone(collection));
             changes.or_default().insert(id.to_vec(), value.cloned());
         }
@@ -190,7 +181,7 @@ impl RowView {
         range: RowRange,
         own: &[WriteOp],
     ) -> impl Future<Output = Result<EncodedPage, EffectError>> + Send + use<'a> {
-        let mut range = range.of_type(collection.id_type);
+        let range = range.of_type(collection.id_type);
         let (mut overlay, revisions) =
             self.capture(collection, own, |changes| Overlay::new(changes, &range));
         // Only `clear` changes a row of the other type, and it removes all of them.
@@ -201,26 +192,42 @@ impl RowView {
             });
             is_cleared
         };
-        let may_miss_rows = !collection.verification.has_passed() && !is_cleared();
+        let may_miss_rows = self.is_unchecked(collection) && !is_cleared();
         async move {
             if range.limit == 0 {
                 return Ok(EncodedPage::default());
             } else if range.is_single() && !overlay.is_empty() {
                 return Ok(overlay.apply(StoredRows::default(), &range));
-            } else if may_miss_rows {
-                Box::pin(self.check_id_type(turn, collection, &revisions)).await?;
             }
-            loop {
-                let mut query = collection.query(&self.kind, &self.key, range.clone());
-                query.limit += overlay.removals();
-                let stored = self.read_stored(turn, query, &revisions).await?;
-                let last = stored.rows.last().map(|(id, _)| id.clone());
-                let page = overlay.apply(stored, &range);
-                // A page that has ended at its size may consist of removed rows.
-                match last.filter(|_| page.has_more && page.rows.is_empty()) {
-                    Some(last) => range.skip_through(last),
-                    None => return Ok(page),
-                }
+            let page = self.read_page(turn, collection, range, overlay, &revisions);
+            if !may_miss_rows {
+                return page.await;
+            }
+            // A database answers concurrent reads in one round trip.
+            let check = Box::pin(self.check_id_type(turn, collection, &revisions));
+            let (checked, page) = tokio::join!(check, page);
+            checked.and(page)
+        }
+    }
+
+    async fn read_page(
+        &self,
+        turn: u64,
+        collection: &DeclaredCollection,
+        mut range: RowRange,
+        mut overlay: Overlay,
+        revisions: &[Revision],
+    ) -> Result<EncodedPage, EffectError> {
+        loop {
+            let mut query = collection.query(&self.kind, &self.key, range.clone());
+            query.limit += overlay.removals();
+            let stored = self.read_stored(turn, query, revisions).await?;
+            let last = stored.rows.last().map(|(id, _)| id.clone());
+            let page = overlay.apply(stored, &range);
+            // A page that has ended at its size may consist of removed rows.
+            match last.filter(|_| page.has_more && page.rows.is_empty()) {
+                Some(last) => range.skip_through(last),
+                None => return Ok(page),
             }
         }
     }
@@ -300,26 +307,24 @@ impl RowView {
         self.turn.lock().unknown.retain(|(name, _), _| name != collection);
     }
 
-    /// An entity stays marked as unverified, because a later commit keeps its earlier rows.
-    fn next_revision(&self, latest: Revision, random: u64) -> Revision {
-        if !latest.is_unverified() && are_verified(&self.collections) {
-            Revision::from_random(random)
-        } else {
-            Revision::unverified_from_random(random)
-        }
+    /// Returns whether the entity may have stored rows of the other type of ID.
+    fn is_unchecked(&self, collection: &DeclaredCollection) -> bool {
+        let layers = self.layers.lock();
+        layers.committed != Revision::NONE && !layers.checked.contains(&collection.name)
     }
 
-    /// Fails if the entity has stored rows of the other type, unless it already had both types.
+    /// Fails if the entity has stored rows of the other type of ID.
     async fn check_id_type(
         &self,
         turn: u64,
         collection: &DeclaredCollection,
         revisions: &[Revision],
     ) -> Result<(), EffectError> {
-        let read = |query| self.read_stored(turn, query, revisions);
-        if collection.hides_rows(&self.kind, &self.key, read).await? {
+        let query = collection.other_type_query(&self.kind, &self.key);
+        if !self.read_stored(turn, query, revisions).await?.rows.is_empty() {
             return Err(EffectError::RowIdType { name: collection.name.to_string() });
         }
+        self.layers.lock().checked.insert(Arc::clone(&collection.name));
         Ok(())
     }
 
