@@ -1,6 +1,4 @@
-//! Detects and reports stored values that their own writer cannot decode.
-//!
-//! Such a value is stored anyway if another program may be able to read it.
+//! Detects values that their own writer cannot decode, before they are stored.
 
 use super::Registry;
 use crate::codec::{
@@ -9,19 +7,6 @@ use crate::codec::{
 use crate::diagnostic::{Code, Diagnostic, Subject, SubjectKind};
 
 impl Registry {
-    /// Reports a value that is about to be stored, if this build cannot decode it.
-    pub(crate) fn check_readable<M: RemoteMessage>(
-        &self,
-        value: &M,
-        codec: &str,
-        manifest: &str,
-        bytes: &[u8],
-    ) {
-        if let Err(error) = check_round_trip(value, codec, manifest, bytes) {
-            self.report_unreadable("a value was stored that this build cannot decode", &error);
-        }
-    }
-
     #[cold]
     pub(crate) fn report_unreadable(&self, message: &str, error: &CodecError) {
         let wire_name = format!("{}:{}", error.codec(), error.manifest());

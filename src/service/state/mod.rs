@@ -42,6 +42,7 @@ use crate::event::OneLine;
 use crate::format::{self, Interned, Supplier, Usage};
 use crate::node::cluster::client_seeds::ClientSeeds;
 use crate::node::core::Core;
+use crate::node::diagnostics::check_round_trip;
 use crate::node::hooks::ServicePlan;
 use crate::node::observers::Subscription;
 use crate::node::peer::Peer;
@@ -339,7 +340,7 @@ impl<V: RemoteMessage> State<V> {
                 (codec, V::MANIFEST, format::with_codec::<V>(codec), bytes)
             }
         };
-        self.core.diagnostics().check_readable(value, codec, manifest, &bytes);
+        check_round_trip(value, codec, manifest, &bytes)?;
         let content = Content::Value { wire_name: format!("{codec}:{manifest}"), bytes };
         let format = format::fit(&format, self.core.settings.inbound.max_message);
         let interned = format.contains('~').then(|| Interned::new(&format, Supplier::Member));

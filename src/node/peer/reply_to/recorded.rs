@@ -7,8 +7,8 @@ use std::sync::{Arc, OnceLock};
 use super::ReplyTo;
 use crate::codec::{CodecError, RemoteMessage, encode_checked, encode_stored};
 use crate::format;
+use crate::node::diagnostics::check_round_trip;
 use crate::node::error::TellError;
-use crate::node::observers::Observers;
 use crate::node::peer::Peer;
 use crate::node::peer::caller::Caller;
 
@@ -19,7 +19,6 @@ type Recorded = (String, Vec<u8>);
 pub(crate) struct Recorder {
     /// The wire names that the reader of the reply is known to accept.
     accepted: Vec<String>,
-    observers: Arc<Observers>,
     result: OnceLock<Result<Recorded, Unrecorded>>,
 }
 
@@ -27,7 +26,7 @@ pub(crate) struct Recorder {
 enum Unrecorded {
     /// The handler has failed the ask, with this text.
     Failed(String),
-    /// The reply cannot be encoded or is too large.
+    /// The reply cannot be encoded and decoded again, or is too large.
     Unstorable(String),
 }
 
@@ -42,8 +41,8 @@ pub(crate) struct Idempotency {
 }
 
 impl Recorder {
-    pub(crate) fn new(accepted: Vec<String>, observers: Arc<Observers>) -> Arc<Self> {
-        Arc::new(Self { accepted, observers, result: OnceLock::new() })
+    pub(crate) fn new(accepted: Vec<String>) -> Arc<Self> {
+        Arc::new(Self { accepted, result: OnceLock::new() })
     }
 
     /// Returns the handle through which the handler replies.
@@ -115,18 +114,17 @@ impl Recorder {
 
     /// Encodes the newest version that the reader accepts, or else this node's own version.
     fn encode<R: RemoteMessage>(&self, reply: &R) -> Result<Recorded, CodecError> {
-        let diagnostics = &self.observers.diagnostics;
         let mut payload = Vec::new();
         let in_json = R::MADE.and_then(|composite| composite.in_json);
         for encoding in R::ENCODINGS.iter().copied().flatten().chain(in_json) {
             if format::is_listed(&self.accepted, encoding.codec(), encoding.manifest()) {
                 encode_checked(encoding, reply, &mut payload)?;
-                diagnostics.check_readable(reply, encoding.codec(), encoding.manifest(), &payload);
+                check_round_trip(reply, encoding.codec(), encoding.manifest(), &payload)?;
                 return Ok((encoding.descriptor().format(), payload));
             }
         }
         let codec = encode_stored(reply, &mut payload)?;
-        diagnostics.check_readable(reply, codec, R::MANIFEST, &payload);
+        check_round_trip(reply, codec, R::MANIFEST, &payload)?;
         Ok((format::with_codec::<R>(codec), payload))
     }
 

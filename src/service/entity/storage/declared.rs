@@ -7,7 +7,6 @@ use crate::node::EffectError;
 use crate::node::actor::effect_error::encode_payload;
 use crate::node::core::Core;
 use crate::node::diagnostics::check_round_trip;
-use crate::service::journal::check_stored_format;
 use crate::store::pending::{Attributes, PendingRow};
 use crate::time::Schedule;
 
@@ -24,7 +23,7 @@ impl Declared {
         schedule: Schedule,
         message: &M,
     ) -> Result<Self, EffectError> {
-        let (format, message) = encode_own_message(core, message)?;
+        let (format, message) = encode_message(core, message)?;
         Ok(Self { schedule, format, message })
     }
 
@@ -47,25 +46,12 @@ impl Declared {
     }
 }
 
-/// Returns the format and the bytes of a stored message for any entity. A message that this build
-/// cannot decode is only reported, because the receiver may be another program.
+/// Returns the format and the bytes of a stored message. Fails if this build cannot decode them.
 pub(crate) fn encode_message<M: RemoteMessage>(
     core: &Core,
     message: &M,
 ) -> Result<(String, Vec<u8>), EffectError> {
-    check_stored_format::<M>(core);
-    let (codec, bytes) = encode_payload(core, message)?;
-    core.diagnostics().check_readable(message, codec, M::MANIFEST, &bytes);
-    Ok((format::with_codec::<M>(codec), bytes))
-}
-
-/// Like [`encode_message`], for a message that the entity itself will receive. Fails if this build
-/// cannot decode the message.
-pub(crate) fn encode_own_message<M: RemoteMessage>(
-    core: &Core,
-    message: &M,
-) -> Result<(String, Vec<u8>), EffectError> {
-    check_stored_format::<M>(core);
+    format::check_storable::<M>()?;
     let (codec, bytes) = encode_payload(core, message)?;
     check_round_trip(message, codec, M::MANIFEST, &bytes).map_err(EffectError::Undecodable)?;
     Ok((format::with_codec::<M>(codec), bytes))

@@ -13,6 +13,7 @@ use super::access::Access;
 use super::commit::Waiter;
 use super::turn::{Input, TurnEnd};
 use crate::event::Reason;
+use crate::node::peer::reply_to::recorded::Recorder;
 use crate::node::{Context, Envelope, ReplyTo};
 use crate::service::entity::pdu::{Answer, Fingerprint, Payload};
 use crate::service::entity::runtime::actor::BoxFuture;
@@ -132,7 +133,7 @@ impl Task {
         };
         let accepted = asker.idempotency().map(|ask| ask.accepted.clone());
         let core = &self.access.core;
-        let recorder = self.access.recorder(accepted.unwrap_or_default());
+        let recorder = Recorder::new(accepted.unwrap_or_default());
         envelope.reply = Some(recorder.reply_for(core.peers.local(), &asker));
         let mut writes = Writes::default();
         writes
