@@ -39,7 +39,7 @@ async fn start_with_capacity(form: Form, capacity: usize) -> (Network, Rig) {
     match form {
         Form::Actor => drop(rig.spawn_actor()),
         Form::ClosureEntity => {
-            drop(rig.closure().in_memory().mailbox_capacity(capacity).start().unwrap())
+            rig.closure().in_memory().mailbox_capacity(capacity).start().unwrap();
         }
         Form::PersistentEntity => {
             rig.persist(rig.typed(), &Store::in_memory())
@@ -207,7 +207,7 @@ async fn timers_do_not_delay_shutdown() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn timers_end_with_their_actor_unless_its_state_is_stored() {
+async fn timers_last_as_long_as_the_state() {
     for form in FORMS {
         for end in [Stop, Panic, Forget] {
             let is_forgotten = matches!(end, Forget);
@@ -218,7 +218,11 @@ async fn timers_end_with_their_actor_unless_its_state_is_stored() {
             rig.ask(&[rig.timer("t", after(1), &[Note(1)])]).await.unwrap();
             drop(rig.ask(std::slice::from_ref(&end)).await);
             rig.trace.run_through(2).await;
-            let survives = form == Form::PersistentEntity && !is_forgotten;
+            let survives = match form {
+                Form::Actor => false,
+                Form::ClosureEntity => matches!(end, Panic),
+                Form::PersistentEntity => !is_forgotten,
+            };
             assert_eq!(rig.trace.notes().len(), usize::from(survives), "{end:?}");
         }
     }
