@@ -6,6 +6,7 @@ use tellwire::diagnostic::Code;
 use tellwire::entity::{Collection, EntitiesError, ReadError, Span, TypedEntityRef};
 use tellwire::node::EffectError;
 use tellwire::prelude::*;
+use tellwire::settings::Preset;
 use tellwire::testkit::SimulatedDatabase;
 use tellwire::transport::InProcessNetwork;
 
