@@ -147,7 +147,10 @@ async fn follow(records: u64) -> Result<(), BoxError> {
         };
         let actor = remote.spawn_with(format!("/user/{round}"), Arc::clone(&count), counter)?;
         let started = Instant::now();
-        let follower = journal.follow(&local.resolve(actor.path().clone())?).start()?;
+        let follower = journal
+            .follow(&local.resolve(actor.path().clone())?)
+            .named(&round.to_string())
+            .start()?;
         follower.when_confirmed(records).await;
         rates.push(per_second(records, started.elapsed()));
         if count.load(Ordering::Relaxed) != records {
@@ -177,7 +180,7 @@ async fn sync(records: u64) -> Result<(), BoxError> {
             remote_journal.append_all(texts).await?;
         }
         append_rates.push(per_second(records * 1_024, started.elapsed()) / 1e6);
-        remote_journal.open_to(Peers::Any);
+        remote_journal.open_to(Peers::Any)?;
         let report = local_journal.sync(&remote.address()).await?;
         if report.received != records {
             return Err("some records are missing".into());

@@ -63,7 +63,7 @@ async fn hub() -> Result<(), Failure> {
     let node = start().await?;
     let directory = tempfile::tempdir()?;
     let visits = node.journal::<Visit>("visits", &Store::open(directory.path().join("hub"))?)?;
-    visits.open_to(Peers::Any);
+    visits.open_to(Peers::Any)?;
     let start = |name| Clinic::start(name, &node.address(), directory.path());
     let mut clinics = Vec::new();
     for name in NAMES {

@@ -111,7 +111,10 @@ async fn follow(server: &Postgres, records: u64) -> Result<(), BoxError> {
         };
         let actor = remote.spawn_with(format!("/user/{round}"), Arc::clone(&count), counter)?;
         let started = Instant::now();
-        let follower = journal.follow(&local.resolve(actor.path().clone())?).start()?;
+        let follower = journal
+            .follow(&local.resolve(actor.path().clone())?)
+            .named(&round.to_string())
+            .start()?;
         follower.when_confirmed(records).await;
         rates.push(per_second(records, started.elapsed()));
         if count.load(Ordering::Relaxed) != records {

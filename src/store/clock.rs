@@ -20,6 +20,12 @@ pub(super) fn wall_micros() -> u64 {
     time
 }
 
+/// Returns the age of a record with this time, or zero if the time is in the future.
+pub(crate) fn age_of(time: SystemTime) -> Duration {
+    let time = time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, micros);
+    Duration::from_micros(wall_micros().saturating_sub(time))
+}
+
 /// Returns the monotonic time, for scheduling delays.
 pub(super) fn now() -> Instant {
     #[cfg(feature = "testkit")]

@@ -30,6 +30,17 @@ struct Registry {
     /// The names of the followers that have a `RetentionHold`, by journal.
     holds: HashMap<Arc<str>, Vec<Arc<str>>>,
     tailed: HashMap<Arc<str>, Weak<TailedJournal>>,
+    /// These entries have no guard. Like retention policies, they last until the store is closed.
+    uses: HashMap<Arc<str>, JournalUse>,
+}
+
+/// The uses of a journal that exclude each other: a sync, or `Retention::UntilConfirmed`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum JournalUse {
+    UntilConfirmed,
+    Synced,
+    /// The journal is synced, and the store has its [marker](super::SYNC_FOLLOWER).
+    MarkedAsSynced,
 }
 
 /// The state that the tails of a journal share.
@@ -205,6 +216,31 @@ impl Journals {
     /// Releases all holds of a follower.
     pub(super) fn release(&self, journal: &str, follower: &str) {
         self.registry.lock().remove_holds(journal, |name| **name == *follower);
+    }
+
+    /// Notes a use of a journal. Returns `false` if an earlier use excludes it.
+    pub(crate) fn claim(&self, journal: &Arc<str>, new: JournalUse) -> bool {
+        let mut registry = self.registry.lock();
+        let current = registry.uses.entry(Arc::clone(journal)).or_insert(new);
+        if (*current == JournalUse::UntilConfirmed) != (new == JournalUse::UntilConfirmed) {
+            return false;
+        }
+        if new == JournalUse::MarkedAsSynced {
+            *current = new;
+        }
+        true
+    }
+
+    pub(crate) fn use_of(&self, journal: &str) -> Option<JournalUse> {
+        self.registry.lock().uses.get(journal).copied()
+    }
+
+    /// Notes that a journal has a retention policy other than `UntilConfirmed`.
+    pub(crate) fn end_until_confirmed(&self, journal: &str) {
+        let mut registry = self.registry.lock();
+        if registry.uses.get(journal) == Some(&JournalUse::UntilConfirmed) {
+            registry.uses.remove(journal);
+        }
     }
 
     /// Returns the journals that are open.

@@ -363,8 +363,17 @@ pub(crate) fn snapshot_follower(name: &str) -> String {
 
 /// Returns whether a follower name belongs to a fold.
 pub(crate) fn is_snapshot_follower(follower: &str) -> bool {
-    follower.starts_with("fold ")
+    snapshot_name(follower).is_some()
 }
+
+/// Reverses [`snapshot_follower`].
+pub(crate) fn snapshot_name(follower: &str) -> Option<&str> {
+    follower.strip_prefix("fold ")
+}
+
+/// The follower that marks a journal as synced. It has the prefix of a fold, because no version of
+/// this library reports an idle fold as stalled.
+pub(crate) const SYNC_FOLLOWER: &str = "fold (sync)";
 
 /// The size that each removed row adds to its ID, so that a limit on bytes also bounds the rows.
 const REMOVAL_BYTES: usize = 64;

@@ -17,8 +17,8 @@ use crate::codec::Bytes;
 ///
 /// With [`For`](Self::For) and [`Bytes`](Self::Bytes), records can be deleted before they are read.
 /// A reader then continues with the oldest retained record, and a follower does the same and logs a
-/// warning. A fold that has already applied earlier records returns
-/// [`JournalError::Gone`](crate::service::journal::JournalError::Gone).
+/// warning. A fold that lacks a deleted record
+/// [fails](crate::service::journal::JournalError::Gone).
 ///
 /// # Examples
 ///
@@ -40,8 +40,8 @@ pub enum Retention {
     /// Retains records until every follower has confirmed them, and retains all records if the
     /// journal has never had a follower.
     ///
-    /// A [sync](crate::service::journal::Journal::sync) does not count as a follower, so no records
-    /// are retained for the other node. The node reports that combination as a problem.
+    /// A journal that is [synced](crate::service::journal::Journal::sync) refuses this policy,
+    /// because its peers confirm no records.
     UntilConfirmed,
     /// Retains records for the given duration. Older records are deleted even if a follower has not
     /// handled them.

@@ -1,15 +1,16 @@
-//! Followers on nodes whose addresses change, and retention beside a sync.
+//! Followers on nodes whose addresses change, `handled`, and retention beside a sync.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 use tellwire::Node;
-use tellwire::diagnostic::Code;
-use tellwire::journal::{FollowError, Follower, Journal, Retention, Store};
-use tellwire::node::{Context, Peers};
+use tellwire::journal::{
+    Committed, FollowError, Follower, Journal, Retention, Store, StoreError, SyncError,
+};
+use tellwire::node::{Context, Peers, StartError};
 use tellwire::transport::InProcessNetwork;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::fixtures::{Backend, WAIT, problem, single_node};
+use crate::fixtures::{Backend, WAIT, single_node};
 
 /// A node with the journal `orders`, and an actor that marks each record as handled.
 struct Pod {
@@ -84,15 +85,178 @@ async fn name_cannot_be_mistaken_for_another_kind_of_follower() {
     }
 }
 
+async fn node_at(network: &InProcessNetwork, endpoint: &str) -> Node {
+    let node = Node::builder("Test").transport(network.clone()).listen(endpoint);
+    let node = node.start().await.unwrap();
+    node.spawn("/user/billing", async |_: u64, _: &mut Context| {}).unwrap();
+    node
+}
+
+#[tokio::test(start_paused = true)]
+async fn local_follower_on_a_free_port_needs_a_name() {
+    let node = node_at(&InProcessNetwork::new(), "mem://pod:0").await;
+    let orders = node.journal::<u64>("orders", &Store::in_memory()).unwrap();
+    for path in ["/user/billing".to_owned(), format!("{}/user/billing", node.address())] {
+        let follower = orders.follow(&node.resolve(path).unwrap()).start();
+        assert!(matches!(follower, Err(FollowError::Unnamed { .. })), "{follower:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn remote_follower_needs_a_name_only_on_a_free_port() {
+    let network = InProcessNetwork::new();
+    let source = node_at(&network, "mem://source:0").await;
+    let orders = source.journal::<u64>("orders", &Store::in_memory()).unwrap();
+    orders.append(&1).await.unwrap();
+    let follow = |node: &Node| {
+        orders.follow(&source.resolve(node.path("/user/billing").unwrap()).unwrap()).max_attempts(1)
+    };
+
+    let free = node_at(&network, "mem://free:0").await;
+    let unnamed = follow(&free).start().unwrap();
+    timeout(WAIT, unnamed.when_confirmed(1)).await.unwrap_err();
+    assert!(unnamed.last_error().unwrap().contains("`named`"));
+    assert!(follow(&free).named("billing").start().unwrap().when_confirmed(1).await);
+
+    let fixed = node_at(&network, "mem://fixed:1").await;
+    assert!(follow(&fixed).start().unwrap().when_confirmed(1).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn second_offset_store_is_refused() {
+    let start = |first: &Store, second: &Store| {
+        let builder = Node::builder("Test").transport(InProcessNetwork::new());
+        builder.listen("mem://pod:1").offset_store(first).offset_store(second).start()
+    };
+    let store = Store::in_memory();
+    start(&store, &store).await.unwrap();
+    assert!(matches!(start(&store, &Store::in_memory()).await, Err(StartError::TwoOffsetStores)));
+}
+
+/// A node whose actor bills each order twice, as it would around a crash, and reports the results.
+struct Biller {
+    node: Node,
+    orders: Journal<u64>,
+    bills: Journal<u64>,
+    results: mpsc::UnboundedReceiver<[Result<Committed, StoreError>; 2]>,
+}
+
+impl Biller {
+    /// An order that the actor rejects at its first delivery.
+    const REJECTED_ONCE: u64 = 13;
+    /// An order whose reply handle the actor takes before it commits.
+    const CONFIRMED_LATER: u64 = 14;
+
+    async fn start(store: Store) -> Self {
+        let node = single_node().await;
+        let [orders, bills] = ["orders", "bills"].map(|name| node.journal(name, &store).unwrap());
+        let (sender, results) = mpsc::unbounded_channel();
+        type State = (Store, Journal<u64>, mpsc::UnboundedSender<[Outcome; 2]>, bool);
+        type Outcome = Result<Committed, StoreError>;
+        let bill = async |state: &mut State, order: u64, cx: &mut Context| {
+            let (store, bills, sender, has_rejected) = state;
+            if order == Self::REJECTED_ONCE && !std::mem::replace(has_rejected, true) {
+                return Err("rejected");
+            }
+            let reply = (order == Self::CONFIRMED_LATER).then(|| cx.take_reply()).flatten();
+            let bill = || store.transaction().append(bills, &order).unwrap().handled(cx);
+            let (first, second) = (bill(), bill());
+            sender.send([first.commit().await, second.commit().await]).unwrap();
+            if let Some(reply) = reply {
+                reply.confirm();
+            }
+            Ok(())
+        };
+        node.spawn_with("/user/billing", (store, bills.clone(), sender, false), bill).unwrap();
+        Self { node, orders, bills, results }
+    }
+
+    fn follow(&self) -> Follower {
+        let actor = self.node.resolve("/user/billing").unwrap();
+        self.orders.follow(&actor).max_attempts(1).start().unwrap()
+    }
+
+    async fn assert_billed_once(&mut self) {
+        let results = timeout(WAIT, self.results.recv()).await.unwrap();
+        assert_eq!(results, Some([Ok(Committed::Now), Ok(Committed::Before)]));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn handled_fails_in_a_worker_group() {
+    let mut biller = Biller::start(Store::in_memory()).await;
+    let group = biller.node.group("billing");
+    group.join("/user/billing").unwrap();
+    biller.orders.share(&group).start().unwrap();
+    biller.orders.append(&1).await.unwrap();
+    let results = biller.results.recv().await.unwrap();
+    assert_eq!(results, [Err(StoreError::SharedRecord), Err(StoreError::SharedRecord)]);
+    assert_eq!(biller.bills.last(), Ok(0));
+}
+
 #[tokio::test]
-async fn retention_that_ignores_sync_peers_is_reported() {
+async fn handled_deduplicates_the_retry_of_a_parked_record() {
+    for backend in Backend::all() {
+        let mut biller = Biller::start(backend.open().await).await;
+        let follower = biller.follow();
+        biller.orders.append_all(&[Biller::REJECTED_ONCE, 2]).await.unwrap();
+        biller.assert_billed_once().await;
+        assert_eq!(biller.orders.retry(follower.name(), ..).await, Ok(1));
+        biller.assert_billed_once().await;
+        biller.orders.append(&3).await.unwrap();
+        biller.assert_billed_once().await;
+        assert_eq!(biller.bills.last(), Ok(3));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn handled_deduplicates_after_the_reply_was_taken() {
+    let mut biller = Biller::start(Store::in_memory()).await;
+    biller.follow();
+    biller.orders.append(&Biller::CONFIRMED_LATER).await.unwrap();
+    biller.assert_billed_once().await;
+    // The next message is no record, and so is no duplicate of the record.
+    biller.node.resolve("/user/billing").unwrap().tell(&1_u64).unwrap();
+    assert_eq!(biller.results.recv().await, Some([Ok(Committed::Now), Ok(Committed::Now)]));
+}
+
+fn synced() -> StoreError {
+    StoreError::Synced { journal: "visits".to_owned() }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sync_and_until_confirmed_exclude_each_other() {
     let node = single_node().await;
     let visits = node.journal::<u64>("visits", &Store::in_memory()).unwrap();
-    let is_reported = async || problem(&node, Code::JournalSyncUnprotected).await.is_some();
     visits.set_retention(Retention::UntilConfirmed).await.unwrap();
-    assert!(!is_reported().await);
-    visits.open_to(Peers::Any);
-    assert!(is_reported().await);
+    assert_eq!(visits.open_to(Peers::Any), Err(synced()));
+    assert_eq!(visits.sync(&node.address()).await, Err(SyncError::Store(synced())));
+
     visits.set_retention(Retention::All).await.unwrap();
-    assert!(!is_reported().await);
+    visits.open_to(Peers::Any).unwrap();
+    assert_eq!(visits.set_retention(Retention::UntilConfirmed).await, Err(synced()));
+    visits.set_retention(Retention::For(WAIT)).await.unwrap();
+}
+
+#[tokio::test]
+async fn journal_that_was_synced_refuses_until_confirmed_after_a_restart() {
+    for is_serving in [false, true] {
+        for backend in Backend::all() {
+            let node = single_node().await;
+            let visits = node.journal::<u64>("visits", &backend.open().await).unwrap();
+            let other = node.journal::<u64>("visits", &Store::in_memory()).unwrap();
+            visits.append(&1).await.unwrap();
+            let (client, server) = if is_serving { (&other, &visits) } else { (&visits, &other) };
+            server.open_to(Peers::Any).unwrap();
+            client.sync(&node.address()).await.unwrap();
+            node.shutdown(WAIT).await;
+            drop((node, visits, other));
+
+            let node = single_node().await;
+            let visits = node.journal::<u64>("visits", &backend.open().await).unwrap();
+            assert_eq!(visits.set_retention(Retention::UntilConfirmed).await, Err(synced()));
+            assert_eq!(visits.remove_follower("fold (sync)").await, Ok(true));
+            visits.set_retention(Retention::UntilConfirmed).await.unwrap();
+        }
+    }
 }

@@ -82,7 +82,7 @@ async fn deletion_removes_everything_of_one_journal_and_retires_its_name() {
         for journal in [&before, &journal, &after] {
             journal.append(&1).await.unwrap();
         }
-        let mut sum = journal.fold(0_u64, |sum, record| *sum += record.message);
+        let mut sum = journal.fold("sum", 0_u64, |sum, record| *sum += record.message);
         assert_eq!(sum.state().await, Ok(&1));
         node.spawn("/user/failing", async |_: u64, _: &mut Context| Err::<(), _>("failed"))
             .unwrap();
@@ -171,7 +171,7 @@ async fn other_nodes_cannot_continue_a_deleted_journal() {
     // The second append caches the journal's type.
     writer.append(&1).await.unwrap();
     writer.append(&2).await.unwrap();
-    let mut sum = reader.fold(0_u64, |sum, record| *sum += record.message);
+    let mut sum = reader.fold("sum", 0_u64, |sum, record| *sum += record.message);
     assert_eq!(sum.state().await, Ok(&3));
     let mut tail = tailed.tail(2);
     assert_eq!(next(&mut tail).await, Ok((2, 2)));
@@ -192,8 +192,8 @@ async fn sync_neither_restores_a_deleted_journal_nor_changes_the_copy() {
         let site = start("mem://site:1").start().await.unwrap();
         let journal = open(&hub, &backend.open().await, "numbers");
         let copy = open(&site, &Store::in_memory(), "numbers");
-        journal.open_to(Peers::Any);
-        copy.open_to(Peers::Any);
+        journal.open_to(Peers::Any).unwrap();
+        copy.open_to(Peers::Any).unwrap();
         copy.append(&1).await.unwrap();
         copy.sync(&hub.address()).await.unwrap();
 

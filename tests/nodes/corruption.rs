@@ -204,7 +204,7 @@ async fn gap_in_records_is_reported_as_corruption_by_every_reader() {
             "backup" => assert!(is_damaged(&store.back_up(directory.path().join("copy")).await)),
             "sync" => {
                 let other = node.journal::<String>("texts", &Store::in_memory()).unwrap();
-                other.open_to(Peers::Any);
+                other.open_to(Peers::Any).unwrap();
                 let refused = texts.sync(&node.address()).await.unwrap_err().to_string();
                 assert!(refused.contains("after 49 is missing"), "{refused}");
             }

@@ -97,7 +97,11 @@ mod postgres {
         let node = Net::Tcp.builder().start().await.unwrap();
         let numbers = node.journal::<u64>("numbers", &store).unwrap();
         numbers.append_all(&[10, 20, 30, 40, 50]).await.unwrap();
-        numbers.fold(0_u64, |sum, record| *sum += record.message).state().await.unwrap();
+        numbers
+            .fold("bincode:tellwire.v1.u64", 0_u64, |sum, record| *sum += record.message)
+            .state()
+            .await
+            .unwrap();
         let read = async |number: u64, _: &mut Context| {
             if number == 30 { Err("unknown") } else { Ok(()) }
         };
@@ -143,7 +147,8 @@ mod postgres {
         assert_eq!(numbers.append(&60).await, Ok(6));
 
         // Only the record after the snapshot is folded with the new function.
-        let mut fold = numbers.fold(0_u64, |sum, _| *sum += 1);
+        let mut fold =
+            numbers.fold("sum", 0_u64, |sum, _| *sum += 1).adopt("bincode:tellwire.v1.u64");
         assert_eq!(fold.state().await, Ok(&151));
 
         let parked = numbers.parked().await.unwrap();

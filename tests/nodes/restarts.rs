@@ -179,7 +179,7 @@ async fn journal_repeats_its_record_after_a_restart_and_keeps_the_order() {
     node.restarting(PATH, factory).accept::<u64>().spawn().unwrap();
     let journal = node.journal::<u64>("numbers", &Store::in_memory()).unwrap();
     journal.append_all(&[1, 2, 3, 4, 5]).await.unwrap();
-    let _follower = journal.follow(&node.resolve(PATH).unwrap()).start().unwrap();
+    let _follower = journal.follow(&node.resolve(PATH).unwrap()).named("reader").start().unwrap();
     assert_eq!(seen.take(5).await, [1, 2, 3, 4, 5]);
 }
 

@@ -42,9 +42,13 @@ async fn fill(path: &Path) {
     // Add a record synced from another store, and a snapshot.
     let other = node.journal::<String>("texts", &Store::in_memory()).unwrap();
     other.append(&"foreign".to_owned()).await.unwrap();
-    other.open_to(Peers::Any);
+    other.open_to(Peers::Any).unwrap();
     texts.sync(&node.address()).await.unwrap();
-    texts.fold(0_u64, |length, text| *length += text.message.len() as u64).state().await.unwrap();
+    texts
+        .fold("bincode:tellwire.v1.u64", 0_u64, |length, text| *length += text.message.len() as u64)
+        .state()
+        .await
+        .unwrap();
 }
 
 async fn numbers(node: &Node, store: &Store) -> Vec<u64> {
@@ -73,9 +77,11 @@ async fn stores_of_all_formats_can_be_opened() {
         let first = texts.records(1).next().await.unwrap().unwrap();
         assert_eq!((first.number, &*first.message), (1, "kept"));
         // Features added in later formats also work.
-        let mut length = texts.fold(0_u64, |length, text| *length += text.message.len() as u64);
+        let mut length = texts.fold("bincode:tellwire.v1.u64", 0_u64, |length, text| {
+            *length += text.message.len() as u64
+        });
         assert_eq!(length.state().await, Ok(&if format == 1 { 4 } else { 11 }));
-        texts.open_to(Peers::Any);
+        texts.open_to(Peers::Any).unwrap();
         let other = node.journal::<String>("texts", &Store::in_memory()).unwrap();
         let received = other.sync(&node.address()).await.unwrap().received;
         assert_eq!(received, if format == 1 { 1 } else { 2 });
@@ -445,7 +451,7 @@ async fn records_are_retained_as_soon_as_follower_starts() {
         for kind in ["fold", "actor", "group"] {
             let numbers = confirmed(kind).await;
             let later = confirmed(&format!("{kind} 2")).await;
-            let sum = || numbers.fold(0_u64, |sum, record| *sum += record.message).named("sum");
+            let sum = || numbers.fold("sum", 0_u64, |sum, record| *sum += record.message);
             let mut sum = (kind == "fold").then(sum);
             let follow = match kind {
                 "actor" => Some(numbers.follow(&node.resolve("/user/new").unwrap())),

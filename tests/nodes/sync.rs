@@ -30,7 +30,7 @@ impl Site {
     async fn new(store: &Store) -> Self {
         let node = Net::Tcp.builder().start().await.unwrap();
         let visits = node.journal::<String>("visits", store).unwrap();
-        visits.open_to(Peers::Any);
+        visits.open_to(Peers::Any).unwrap();
         Self { node, visits }
     }
 
@@ -394,7 +394,7 @@ async fn sync_reports_closed_journal_and_type_mismatch() {
     let refused = SyncError::Closed { peer: peer.clone(), journal };
     assert_eq!(closed.sync(&peer).await, Err(refused.clone()));
     let remote = there.node.journal::<String>("closed", &store).unwrap();
-    remote.open_to(Peers::Members);
+    remote.open_to(Peers::Members).unwrap();
     let log = Log::start();
     for _ in 0..3 {
         assert_eq!(closed.sync(&peer).await, Err(refused.clone()));
@@ -420,7 +420,7 @@ async fn sync_reports_closed_journal_and_type_mismatch() {
     let remote_store = Store::in_memory();
     let numbers = here.node.journal::<u64>("numbers", &local_store).unwrap();
     let texts = there.node.journal::<String>("numbers", &remote_store).unwrap();
-    texts.open_to(Peers::Any);
+    texts.open_to(Peers::Any).unwrap();
     numbers.append(&1).await.unwrap();
     let journal = "numbers".to_owned();
     let message = "bincode:tellwire.v1.u64".to_owned();
@@ -428,7 +428,7 @@ async fn sync_reports_closed_journal_and_type_mismatch() {
     assert_eq!(numbers.sync(&peer).await, Err(other));
     assert!(log.text().contains("messages of different types"), "{}", log.text());
     assert_eq!((numbers.last(), texts.last()), (Ok(1), Ok(0)));
-    there.node.journal::<u64>("counts", &remote_store).unwrap().open_to(Peers::Any);
+    there.node.journal::<u64>("counts", &remote_store).unwrap().open_to(Peers::Any).unwrap();
     there.node.journal::<u64>("counts", &remote_store).unwrap().append(&1).await.unwrap();
     here.node.journal::<String>("counts", &local_store).unwrap().sync(&peer).await.unwrap_err();
     assert!(
@@ -453,11 +453,11 @@ async fn sync_refuses_shared_journal_of_other_type() {
     here.node.journal::<u64>("counts", &numbers).unwrap().append(&1).await.unwrap();
     let wrong = Store::connect(&url).await.unwrap();
     let wrong = here.node.journal::<String>("counts", &wrong).unwrap();
-    wrong.open_to(Peers::Any);
+    wrong.open_to(Peers::Any).unwrap();
     let local_store = Store::in_memory();
     let texts = there.node.journal::<String>("counts", &local_store).unwrap();
     texts.append(&"one".to_owned()).await.unwrap();
-    texts.open_to(Peers::Any);
+    texts.open_to(Peers::Any).unwrap();
     for (initiator, other) in [(&wrong, &there), (&texts, &here)] {
         let refused = initiator.sync(&other.node.address()).await.unwrap_err();
         assert!(matches!(refused, SyncError::OtherType { .. }), "{refused}");
@@ -690,7 +690,7 @@ async fn fold_resumes_from_snapshot() {
         let numbers = node.journal::<u64>("numbers", &store).unwrap();
         numbers.append_all(&vec![u64::MAX; 10_000]).await.unwrap();
         let mut steps = 0;
-        let mut count = numbers.fold(0_u64, |count, _| {
+        let mut count = numbers.fold("count", 0_u64, |count, _| {
             *count += 1;
             steps += 1;
         });

@@ -61,7 +61,7 @@ impl Shop {
 async fn inactive_follower_is_reported_until_resumed_or_forgotten() {
     for is_forgotten in [false, true] {
         let shop = Shop::after_first_order(1).await;
-        let mut total = shop.orders.fold(0_u64, |total, order| *total += order.message);
+        let mut total = shop.orders.fold("total", 0_u64, |total, order| *total += order.message);
         assert_eq!(*total.state().await.unwrap(), 1);
         assert_eq!(shop.problems_after(60).await, [], "no records are waiting");
         shop.orders.append_all(&[2, 3]).await.unwrap();

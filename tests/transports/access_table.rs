@@ -126,7 +126,7 @@ impl Guest {
             "journals" => {
                 let journal = self.node.journal("doubles", &Store::in_memory()).unwrap();
                 journal.append(&Double(4)).await.unwrap();
-                let follower = journal.follow(&actor).start().unwrap();
+                let follower = journal.follow(&actor).named("double").start().unwrap();
                 let is_done = || follower.confirmed() == 1 || follower.last_error().is_some();
                 until("the record to be confirmed or refused", is_done).await;
                 follower.confirmed() == 1

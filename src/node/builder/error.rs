@@ -117,6 +117,9 @@ pub enum StartError {
         /// The reason for the failure.
         why: String,
     },
+    /// `offset_store` was called with two different stores. This is a configuration error.
+    #[error("a node has one offset store: call `offset_store` only once")]
+    TwoOffsetStores,
     /// The node was started outside a tokio runtime.
     #[error("a node must be started inside a tokio runtime")]
     NoRuntime,

@@ -31,6 +31,9 @@ pub(super) struct ListenPlan {
     pub(super) tcp_settings: TcpSettings,
 }
 
+/// Present in the slots of a client, and of a node whose advertised port may differ at each start.
+pub(crate) struct FreePort;
+
 /// The transports of a node, by scheme.
 type Transports = HashMap<&'static str, Arc<dyn Transport>>;
 
@@ -88,6 +91,13 @@ impl ListenPlan {
             plaintext => plaintext,
         };
         Ok(Bound { address, listeners, transports, plaintext })
+    }
+
+    /// Returns whether the configuration determines the advertised port.
+    pub(super) fn has_fixed_port(&self, system: &str) -> bool {
+        self.endpoints(system).is_ok_and(|(listen, advertise)| {
+            listen.iter().chain(&advertise).any(|endpoint| endpoint.port() != 0)
+        })
     }
 
     /// Returns the default scheme, for endpoints without a scheme.

@@ -7,7 +7,7 @@ pub(crate) mod cluster_plan;
 pub(crate) mod database_plan;
 mod error;
 mod guarded_lease;
-mod listen_plan;
+pub(crate) mod listen_plan;
 mod sink_plan;
 mod start;
 mod strategy;

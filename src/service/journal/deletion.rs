@@ -38,8 +38,6 @@ impl<M> Journal<M> {
         }
         let delete = WriteOp::Delete { journal: Arc::clone(&self.name) };
         while self.store.write_and_count(delete.clone()).await? > 0 {}
-        let journal = Arc::clone(&self.name);
-        let retention = Retention::All;
-        self.store.write(vec![WriteOp::SetRetention { journal, retention }]).await.map(drop)
+        self.set_retention(Retention::All).await
     }
 }

@@ -3,33 +3,43 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use super::records::{Record, Records};
 use super::{Journal, JournalError};
-use crate::codec::{Codec, CodecEntry, DecodeError, RemoteMessage};
+use crate::codec::{Codec, CodecEntry, CodecFault, DecodeError, RemoteMessage};
 use crate::diagnostic::{Code, Diagnostic, Subject, SubjectKind};
 use crate::format::{self, LocalTypes, Usage};
 use crate::node::diagnostics::check_round_trip;
 use crate::store::layouts;
-use crate::store::{RetentionHold, Snapshot, StoreError, WriteOp, snapshot_follower};
+use crate::store::{
+    Backend, RetentionHold, Snapshot, StoreError, WriteOp, age_of, snapshot_follower, snapshot_name,
+};
 
 /// A state that is built from the records of a journal. The store keeps a snapshot of the state, so
 /// a restart replays only the most recent records.
 ///
-/// A snapshot is neither read nor overwritten if its state has other fields, or if it was written
-/// with another schema hash for a type that does not declare `evolve`. The fold rebuilds its state
-/// from the records and appends a suffix to its name, or fails with
-/// [`JournalError::SnapshotSchema`] if the first records are gone. As after any change of name,
-/// [`Journal::remove_follower`] releases the records that are kept for the unused snapshot.
+/// The state includes every record from the first one, without gaps. If a record is unreadable or
+/// was deleted, [`state`](Self::state) fails instead of passing the record.
+///
+/// A snapshot is neither read nor overwritten if its state has another type or other fields, or if
+/// it was written with another schema hash for a type that does not declare `evolve`. The fold
+/// rebuilds its state from the records and appends a suffix to its name, or fails if the first
+/// records are gone. As after any change of name, [`Journal::remove_follower`] releases the records
+/// that are kept for the unused snapshot.
 pub struct Fold<M, S, F> {
     journal: Journal<M>,
     name: Arc<str>,
+    /// The name of the snapshot to start from if this fold has none.
+    predecessor: Option<Arc<str>>,
     state: S,
     step: F,
     /// The record reader, or `None` until the snapshot has been loaded.
     records: Option<Records<M>>,
     /// The number of the last record that was applied to the state.
     last_applied: u64,
+    /// The time of the first applied record that no snapshot includes.
+    unsaved_since: Option<SystemTime>,
     /// The number of record bytes that had been read when the last snapshot was written, and the
     /// size of that snapshot. `None` if there is no snapshot.
     last_snapshot: Option<(u64, u64)>,
@@ -38,9 +48,24 @@ pub struct Fold<M, S, F> {
     hold: Option<RetentionHold>,
 }
 
+/// The result of a search for a snapshot.
+struct Search {
+    /// The name under which this build's snapshot is, or would be, stored.
+    name: Arc<str>,
+    /// The snapshot, in this build's layout.
+    snapshot: Option<Snapshot>,
+    /// The reason why a snapshot under a shorter name is unusable.
+    mismatch: Option<DecodeError>,
+    /// The number of the journal's first record.
+    first: u64,
+}
+
 impl<M: RemoteMessage> Journal<M> {
     /// Creates a fold, which builds a state by applying `step` to each record in order. `state` is
     /// the initial state.
+    ///
+    /// `name` identifies the fold's snapshot within the journal. Give each `step` its own name, and
+    /// change the name when the behavior of `step` changes, so that the state is rebuilt.
     ///
     /// ```standalone_crate
     /// # use tellwire::Node;
@@ -48,23 +73,28 @@ impl<M: RemoteMessage> Journal<M> {
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let node = Node::builder("Clinic").listen("tcp://127.0.0.1:0").start().await?;
     /// let payments = node.journal::<u64>("payments", &Store::in_memory())?;
-    /// let mut total = payments.fold(0_u64, |total, payment| *total += payment.message);
+    /// let mut total = payments.fold("total", 0_u64, |total, payment| *total += payment.message);
     /// payments.append_all(&[250, 300]).await?;
     /// assert_eq!(total.state().await?, &550);
     /// # Ok(()) }
     /// ```
-    pub fn fold<S, F>(&self, state: S, step: F) -> Fold<M, S, F>
+    pub fn fold<S, F>(&self, name: &str, state: S, step: F) -> Fold<M, S, F>
     where
         S: RemoteMessage,
         F: FnMut(&mut S, Record<M>),
     {
-        let name: Arc<str> = format!("{}:{}", S::Codec::NAME, S::MANIFEST).into();
-        super::check_stored_format::<S>(&self.core);
-        let hold = Some(self.store.journals().hold(&self.name, &snapshot_follower(&name)));
-        let journal = self.clone();
-        let records = None;
-        let last_snapshot = None;
-        Fold { journal, name, state, step, records, last_applied: 0, last_snapshot, hold }
+        Fold {
+            journal: self.clone(),
+            name: name.into(),
+            predecessor: None,
+            state,
+            step,
+            records: None,
+            last_applied: 0,
+            unsaved_since: None,
+            last_snapshot: None,
+            hold: Some(self.store.journals().hold(&self.name, &snapshot_follower(name))),
+        }
     }
 }
 
@@ -74,14 +104,15 @@ where
     S: RemoteMessage,
     F: FnMut(&mut S, Record<M>),
 {
-    /// Sets the name under which snapshots are stored. The default is derived from the state's
-    /// type.
+    /// Starts from a copy of the snapshot `name` if this fold has no snapshot yet. Use this method
+    /// to rename a fold whose first records are gone; [`JournalError::NoSnapshot`] lists the names.
     ///
-    /// Give distinct names to folds with the same state type. Change the name when the behavior of
-    /// `step` changes, so that the state is rebuilt.
+    /// Adopt only a snapshot that the same `step` has built. The adopted snapshot remains for a
+    /// rollback, and retains records until you [remove](Journal::remove_follower) the follower
+    /// `fold <name>`.
     #[must_use]
-    pub fn named(mut self, name: &str) -> Self {
-        self.rename(name.into());
+    pub fn adopt(mut self, name: &str) -> Self {
+        self.predecessor = Some(name.into());
         self
     }
 
@@ -92,103 +123,176 @@ where
     /// # Errors
     ///
     /// Returns [`JournalError`] if the store fails, if a record or the snapshot is unreadable, or
-    /// if records are [gone](JournalError::Gone). After an unreadable record or deleted records,
-    /// the next call continues with the following record.
+    /// if records are [gone](JournalError::Gone). The next call tries the same record again.
     pub async fn state(&mut self) -> Result<&S, JournalError> {
-        if self.records.is_none() {
-            self.load_snapshot().await?;
+        match self.catch_up().await {
+            // A fold of the same name may have stored a snapshot that includes the records.
+            Err(JournalError::Gone { .. }) => self.catch_up().await?,
+            result => result?,
         }
-        while let Some(records) = &mut self.records {
-            let Some(record) = records.next().await? else { break };
-            let before = self.last_applied;
-            let number = record.number;
-            self.last_applied = number;
-            (self.step)(&mut self.state, record);
-            if before > 0 && number > before + 1 {
-                return Err(JournalError::Gone { first: before + 1, last: number - 1 });
-            }
-            if self.is_snapshot_due(CATCH_UP_SNAPSHOT_INTERVAL_BYTES) {
-                self.save_snapshot().await?;
-            }
-        }
-        if self.is_snapshot_due(SNAPSHOT_INTERVAL_BYTES) {
+        let is_aging = self.unsaved_since.is_some_and(|time| age_of(time) >= MAX_UNSAVED_AGE);
+        if is_aging || self.is_snapshot_due(SNAPSHOT_INTERVAL_BYTES) {
             self.save_snapshot().await?;
         }
         Ok(&self.state)
     }
 
+    async fn catch_up(&mut self) -> Result<(), JournalError> {
+        if self.records.is_none() {
+            self.load_snapshot().await?;
+        }
+        while let Some(records) = &mut self.records {
+            let Some(record) = records.next_without_skipping().await? else { break };
+            let expected = self.last_applied + 1;
+            if record.number > expected {
+                self.records = None;
+                return Err(JournalError::Gone { first: expected, last: record.number - 1 });
+            }
+            self.last_applied = record.number;
+            self.unsaved_since.get_or_insert(record.time);
+            (self.step)(&mut self.state, record);
+            if self.is_snapshot_due(CATCH_UP_SNAPSHOT_INTERVAL_BYTES) {
+                self.save_snapshot().await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Loads the snapshot, if there is one, and opens the reader at the next record.
     async fn load_snapshot(&mut self) -> Result<(), JournalError> {
-        let (snapshot, first) = self.find_snapshot().await?;
-        if let Some(Snapshot { number: last_applied, format, state }) = snapshot {
-            let decoded = match self.converter(&format) {
-                Some(entry) => entry.decode(&state).map_err(|error| error.fault().clone()),
-                None => S::Codec::decode(&state),
-            };
-            match decoded {
-                Ok(state) => (self.state, self.last_applied) = (state, last_applied),
-                // The journal still has its first record, so the state can be rebuilt.
-                Err(error) if first == 1 => {
-                    tracing::warn!(
-                        name = &*self.name,
-                        %error,
-                        "failed to decode the snapshot; rebuilding the state from the records"
-                    );
-                }
-                Err(error) => {
-                    return Err(JournalError::Snapshot { name: self.name.to_string(), why: error });
-                }
+        format::check_storable::<S>()?;
+        let Search { name, snapshot, mismatch, first } = self.find(Arc::clone(&self.name)).await?;
+        if let Some(snapshot) = snapshot {
+            self.restore(&snapshot, first)?;
+            (self.name, self.hold) = (name, None);
+        } else if self.last_applied == 0 {
+            self.start_without_snapshot(mismatch, first).await?;
+            if name != self.name {
+                let journal = &*self.journal.name;
+                let unused = self.follower();
+                tracing::warn!(journal, unused, "snapshot has another schema, and is not used");
+                self.rename(name);
             }
-            (self.last_snapshot, self.hold) = (Some((0, state.len() as u64)), None);
+        }
+        if self.last_applied + 1 < first {
+            return Err(JournalError::Gone { first: self.last_applied + 1, last: first - 1 });
         }
         self.records = Some(self.journal.records(self.last_applied + 1));
         Ok(())
     }
 
-    /// Returns the snapshot that matches this program's schemas, and the number of the journal's
-    /// first record.
+    /// Continues from the fold's own snapshot, unless the state is already further.
+    fn restore(&mut self, snapshot: &Snapshot, first: u64) -> Result<(), JournalError> {
+        match self.decode(snapshot) {
+            Ok(_) if snapshot.number < self.last_applied => {}
+            Ok(state) => (self.state, self.last_applied) = (state, snapshot.number),
+            // The journal still has its first record, so the state can be rebuilt.
+            Err(error) if first == 1 => tracing::warn!(
+                name = &*self.name,
+                %error,
+                "failed to decode the snapshot; rebuilding the state from the records"
+            ),
+            Err(why) => return Err(JournalError::Snapshot { name: self.name.to_string(), why }),
+        }
+        self.last_snapshot = Some((0, snapshot.state.len() as u64));
+        Ok(())
+    }
+
+    /// Adopts the snapshot of the predecessor. Otherwise, fails if the first records are gone.
+    async fn start_without_snapshot(
+        &mut self,
+        mismatch: Option<DecodeError>,
+        first: u64,
+    ) -> Result<(), JournalError> {
+        if let Some(predecessor) = self.predecessor.clone() {
+            let search = self.find(predecessor).await?;
+            if let Some(adopted) = self.adoptable(&search) {
+                (self.state, self.last_applied) = adopted;
+                return Ok(());
+            }
+        }
+        if first == 1 {
+            return Ok(());
+        }
+        let name = self.name.to_string();
+        Err(match mismatch {
+            Some(why) => JournalError::SnapshotSchema { name, why },
+            None => JournalError::NoSnapshot { name, first, adoptable: self.candidates().await? },
+        })
+    }
+
+    /// Returns the names of the snapshots that this fold can adopt.
+    async fn candidates(&mut self) -> Result<Vec<String>, JournalError> {
+        let read = query(self.journal.clone(), |tables, journal| tables.read_followers(journal));
+        let mut followers = read.await?;
+        followers.sort_unstable();
+        let mut names = Vec::new();
+        for follower in &followers {
+            let Some(name) = snapshot_name(follower) else { continue };
+            let search = self.find(name.into()).await?;
+            if *search.name == *name && self.adoptable(&search).is_some() {
+                names.push(name.to_owned());
+            }
+            if names.len() == MAX_CANDIDATES {
+                break;
+            }
+        }
+        Ok(names)
+    }
+
+    /// Returns the state and the last record of a snapshot, if all later records are retained.
+    fn adoptable(&self, search: &Search) -> Option<(S, u64)> {
+        let snapshot = search.snapshot.as_ref().filter(|it| it.number + 1 >= search.first)?;
+        Some((self.decode(snapshot).ok()?, snapshot.number))
+    }
+
+    /// Searches for the snapshot of this name that matches this program's types.
     ///
-    /// A snapshot with another schema is preserved, in case its writer's version is deployed again.
-    /// This program stores a separate snapshot, with the schema hash appended to the name.
-    async fn find_snapshot(&mut self) -> Result<(Option<Snapshot>, u64), JournalError> {
-        let mut name = Arc::clone(&self.name);
+    /// Any other snapshot is preserved, in case its writer's version is deployed again. This program
+    /// stores a separate snapshot, with its schema hash or wire name appended to the name.
+    async fn find(&mut self, mut name: Arc<str>) -> Result<Search, JournalError> {
         let mut mismatch = None;
-        let (snapshot, first) = loop {
+        loop {
             let (mut snapshot, first) = self.read_snapshot(&name).await?;
+            let wire_name = format::wire_name(format::of::<S>());
             match snapshot.as_mut().map(|snapshot| self.convert(snapshot)) {
                 Some(Err(error @ DecodeError::SchemaMismatch { here, .. })) => {
                     name = format!("{name} {here:016x}").into();
                     mismatch = Some(error);
                 }
-                _ => break (snapshot, first),
+                Some(Err(error)) => {
+                    name = format!("{name} {wire_name}").into();
+                    mismatch = Some(error);
+                }
+                _ if snapshot.as_ref().is_some_and(|snapshot| self.has_other_type(snapshot)) => {
+                    name = format!("{name} {wire_name}").into();
+                }
+                _ => return Ok(Search { name, snapshot, mismatch, first }),
             }
-        };
-        let Some(error) = mismatch else { return Ok((snapshot, first)) };
-        if snapshot.is_none() {
-            if first > 1 {
-                return Err(JournalError::SnapshotSchema {
-                    name: self.name.to_string(),
-                    why: error,
-                });
-            }
-            let journal = &*self.journal.name;
-            let unused = self.follower();
-            tracing::warn!(
-                journal,
-                unused,
-                %error,
-                "snapshot has another schema; rebuilding the state"
-            );
         }
-        self.rename(name);
-        Ok((snapshot, first))
+    }
+
+    /// Returns whether the snapshot is known to hold neither an `S` nor an earlier version of `S`.
+    fn has_other_type(&self, snapshot: &Snapshot) -> bool {
+        let stored = format::wire_name(&snapshot.format);
+        // The oldest snapshots have no format.
+        !stored.is_empty()
+            && stored != format::wire_name(format::of::<S>())
+            && self.converter(stored).is_none()
+    }
+
+    fn decode(&self, snapshot: &Snapshot) -> Result<S, CodecFault> {
+        match self.converter(&snapshot.format) {
+            Some(entry) => entry.decode(&snapshot.state).map_err(|error| error.fault().clone()),
+            None => S::Codec::decode(&snapshot.state),
+        }
     }
 
     /// Converts a snapshot into this build's layout. Fails if the snapshot has another schema, or
     /// other fields, because a default is not the result of a fold.
     fn convert(&self, snapshot: &mut Snapshot) -> Result<(), DecodeError> {
         let stored = &*snapshot.format;
-        // Without a converter, the state is decoded as an `S` whatever its wire name is.
+        // Without a converter, the snapshot's hashes are compared with those of `S`.
         let decoded_as = if self.converter(stored).is_some() { stored } else { format::of::<S>() };
         let stored = format::join(format::wire_name(decoded_as), format::split(stored).1);
         let own = &[format::descriptor::<S>(), format::descriptor::<M>()];
@@ -199,8 +303,8 @@ where
         Ok(())
     }
 
-    /// Returns the registered decoder from a snapshot's format to `S`. A named fold may find an
-    /// earlier version of its type.
+    /// Returns the registered decoder from a snapshot's format to `S`. A fold may find an earlier
+    /// version of its type.
     fn converter(&self, stored: &str) -> Option<&'static CodecEntry> {
         let wire_name = format::wire_name(stored);
         let entry = self.journal.core.registry.find(wire_name).or_else(|| S::ENTRY(wire_name));
@@ -213,22 +317,18 @@ where
         name: &Arc<str>,
     ) -> impl Future<Output = Result<(Option<Snapshot>, u64), StoreError>> + Send + use<M, S, F>
     {
-        let Journal { core, store, name: journal, .. } = self.journal.clone();
         let name = Arc::clone(name);
-        let task_store = store.clone();
-        let read = move || {
-            let tables = task_store.backend();
-            let mut snapshot = tables.snapshot(&journal, &name)?;
+        query(self.journal.clone(), move |tables, journal| {
+            let mut snapshot = tables.snapshot(journal, &name)?;
             if let Some(Snapshot { format, .. }) = &mut snapshot {
                 *format = layouts::complete(tables, std::mem::take(format))?;
             }
-            Ok((snapshot, tables.first(&journal)?))
-        };
-        async move { store.run_blocking(&core, read).await.unwrap_or(Ok((None, 1))) }
+            Ok((snapshot, tables.first(journal)?))
+        })
     }
 
     /// Returns the format of a snapshot. The format of the records is included, because a program
-    /// with another record schema skips records that this program reads.
+    /// with another record schema may read the records differently.
     fn format(codec: &str) -> String {
         format!("{} {}", format::with_codec::<S>(codec), format::of::<M>())
     }
@@ -246,7 +346,7 @@ where
     fn is_snapshot_due(&self, min_bytes: u64) -> bool {
         let read = self.records.as_ref().map_or(0, Records::bytes);
         match self.last_snapshot {
-            Some((before, size)) => read - before >= min_bytes.max(2 * size),
+            Some((before, size)) => read.saturating_sub(before) >= min_bytes.max(2 * size),
             None => {
                 self.last_applied > 0 && (min_bytes == SNAPSHOT_INTERVAL_BYTES || read >= min_bytes)
             }
@@ -264,6 +364,7 @@ where
                 INCOMPLETE,
             ));
             self.last_snapshot = Some((self.records.as_ref().map_or(0, Records::bytes), 0));
+            self.unsaved_since = None;
             return Ok(());
         }
         let (codec, state) = core.encode_stored(&self.state)?;
@@ -272,7 +373,7 @@ where
         if let Err(error) = check_round_trip(&self.state, codec, S::MANIFEST, &state) {
             let message = "a snapshot was not stored, because this build cannot decode it";
             core.diagnostics().report_unreadable(message, &error);
-            self.last_snapshot = Some(progress);
+            (self.last_snapshot, self.unsaved_since) = (Some(progress), None);
             return Ok(());
         }
         let journal = Arc::clone(&self.journal.name);
@@ -283,7 +384,7 @@ where
             .store
             .write(vec![WriteOp::Snapshot { journal, name, number, format, state }])
             .await?;
-        self.last_snapshot = Some(progress);
+        (self.last_snapshot, self.unsaved_since) = (Some(progress), None);
         self.hold = None;
         Ok(())
     }
@@ -308,6 +409,22 @@ impl<M, S: fmt::Debug, F> fmt::Debug for Fold<M, S, F> {
     }
 }
 
+/// Runs a read on a blocking thread, and passes it the name of the journal.
+async fn query<M, T: Send + 'static>(
+    journal: Journal<M>,
+    read: impl FnOnce(&dyn Backend, &str) -> Result<T, StoreError> + Send + 'static,
+) -> Result<T, StoreError> {
+    let Journal { core, store, name, .. } = journal;
+    let reader = store.clone();
+    let result = store.run_blocking(&core, move || read(reader.backend(), &name)).await;
+    result.unwrap_or_else(|| Err(store.backend().store_error("this node has stopped")))
+}
+
+/// The maximum number of snapshots that an error lists.
+const MAX_CANDIDATES: usize = 16;
+/// The age of an applied record at which a snapshot is due, so that the snapshot of a quiet journal
+/// includes its records before they expire.
+const MAX_UNSAVED_AGE: Duration = Duration::from_secs(600);
 /// The minimum number of record bytes between two snapshots, once the fold has caught up.
 const SNAPSHOT_INTERVAL_BYTES: u64 = 64 << 10;
 /// The minimum number of record bytes between two snapshots while the fold is catching up.

@@ -18,6 +18,7 @@ use crate::deterministic::watch;
 use crate::event::Reason;
 #[cfg(feature = "store")]
 use crate::node::builder::database_plan::ChosenAddress;
+use crate::node::builder::listen_plan::FreePort;
 use crate::node::core::Core;
 use crate::node::{AskError, RemoteRef, TellError};
 use crate::service::group::Group;
@@ -47,7 +48,7 @@ use crate::store::{OpenJournal, Store, StoreError};
 /// # use tellwire::node::RemoteRef;
 /// # use tellwire::journal::{FollowError, Journal};
 /// # fn start(visits: Journal<String>, billing: RemoteRef) -> Result<(), FollowError> {
-/// let follower = visits.follow(&billing).max_attempts(10).start()?;
+/// let follower = visits.follow(&billing).named("billing").max_attempts(10).start()?;
 /// println!("{} resumes after record {}", follower.name(), follower.confirmed());
 /// # Ok(()) }
 /// ```
@@ -118,11 +119,12 @@ pub enum FollowError {
     /// This node has stopped.
     #[error("this node has stopped")]
     Stopped,
-    /// The node has a new address at each start, because its database is its only configuration.
-    /// A follower without a name would receive all records again. This is a programming error.
+    /// The address of the actor's node may change at each start, because the node listens on port
+    /// 0, is a client, or has derived its address from a database URL. A follower without a name
+    /// would receive all records again. This is a programming error.
     #[error(
-        "the follower {actor} needs a name, because the nodes' addresses change at each start; call \
-         `named`"
+        "the follower {actor} needs a name, because its node's address may change at each start; \
+         call `named`"
     )]
     Unnamed {
         /// The local path of the actor.
@@ -149,8 +151,12 @@ impl FollowerBuilder {
         self
     }
 
-    /// Gives the follower a name that does not depend on the address of the actor's node. Use a
-    /// name wherever a replaced node gets a new address, as a pod does.
+    /// Gives the follower a name that does not depend on the address of the actor's node.
+    ///
+    /// The name is [required](FollowError::Unnamed) unless that node is configured with a fixed
+    /// address. If a remote actor's node has none, an unnamed follower starts, but
+    /// [stalls](Follower::last_error). Also use a name if a replaced node is configured with another
+    /// address, as a pod may be.
     ///
     /// The name identifies the offset, the parked records, and the position that detects duplicates
     /// in a database. If several nodes start a follower of that name, one of them delivers.
@@ -167,8 +173,8 @@ impl FollowerBuilder {
     ///
     /// # Errors
     ///
-    /// Returns `FollowError` if the name is invalid, the follower is already running or this node
-    /// has stopped. Nothing was started.
+    /// Returns `FollowError` if the name is missing or invalid, the follower is already running or
+    /// this node has stopped. Nothing was started.
     pub fn start(self) -> Result<Follower, FollowError> {
         let Self { core, store, journal, target, max_attempts, name } = self;
         let actor = match target {
@@ -179,11 +185,13 @@ impl FollowerBuilder {
                 return Source::spawn(core, store, journal, follower, max_attempts, scheduler);
             }
         };
-        #[cfg(feature = "store")]
-        if name.is_none() && core.slots.get::<ChosenAddress>().is_some() {
+        let node = actor.path().address().unwrap_or(core.address());
+        // The other nodes of a database have chosen addresses too. Any other node checks its own.
+        let is_fixed =
+            if node == core.address() { has_fixed_address(&core) } else { !is_chosen(&core) };
+        if name.is_none() && !is_fixed {
             return Err(FollowError::Unnamed { actor: actor.path().local().to_owned() });
         }
-        let node = actor.path().address().unwrap_or(core.address());
         let service =
             RemoteRef::to_service(&core, SERVICE_PATH, node).ok_or(FollowError::Stopped)?;
         let follower = Naming::new("", &actor.path().to_string(), name.as_deref())?;
@@ -275,6 +283,20 @@ impl Failure {
         };
         Self { reason, why: Some(detail) }
     }
+}
+
+/// Returns whether the node's configuration determines its address.
+pub(super) fn has_fixed_address(core: &Core) -> bool {
+    core.slots.get::<FreePort>().is_none() && !is_chosen(core)
+}
+
+/// Returns whether the node has chosen its address because it was given only a database.
+#[cfg_attr(not(feature = "store"), allow(unused_variables, reason = "no database exists"))]
+fn is_chosen(core: &Core) -> bool {
+    #[cfg(feature = "store")]
+    return core.slots.get::<ChosenAddress>().is_some();
+    #[cfg(not(feature = "store"))]
+    false
 }
 
 /// Returns the result of a batch. A failed ask becomes a result in which no record is handled.

@@ -37,7 +37,6 @@ mod subscriptions;
 mod sync;
 mod tail;
 mod transaction;
-mod unguarded;
 mod worker_group;
 
 use std::any::TypeId;
@@ -66,10 +65,10 @@ pub(super) use self::sync::SERVICE as SYNC_SERVICE;
 pub use self::sync::{SyncBuilder, SyncError, SyncReport};
 pub use self::tail::Tail;
 pub use self::transaction::{Committed, Transaction};
-pub(crate) use self::unguarded::check_stored_format;
 use crate::codec::{CodecEntry, CodecError, CodecFault, DecodeError, RemoteMessage};
 use crate::format;
 use crate::node::core::Core;
+use crate::node::diagnostics::check_round_trip;
 use crate::node::hooks::ServicePlan;
 use crate::node::{Node, NodeBuilder, Peers, RemoteRef};
 use crate::service::group::Group;
@@ -132,7 +131,7 @@ pub(crate) use crate::store::{Version, slot_of};
 ///
 ///     node.spawn("/user/billing", async |visit: String, _: &mut Context| println!("{visit}"))?;
 ///     let billing = node.resolve(node.path("/user/billing")?)?;
-///     let follower = visits.follow(&billing).start()?;
+///     let follower = visits.follow(&billing).named("billing").start()?;
 ///     assert!(follower.when_confirmed(number).await);
 ///     Ok(())
 /// }
@@ -189,13 +188,31 @@ pub enum JournalError {
         /// The decoding error.
         why: DecodeError,
     },
-    /// Records were deleted before a [`Fold`] had applied them.
-    #[error("records {first} to {last} were deleted before they were applied to the state")]
+    /// Records were deleted before a [`Fold`] had applied them, so the fold cannot continue.
+    #[error(
+        "records {first} to {last} were deleted before they were applied to the state; a fold \
+         needs `Retention::All` or `UntilConfirmed`, and `records` reads the remaining records"
+    )]
     Gone {
         /// The number of the first deleted record.
         first: u64,
         /// The number of the last deleted record.
         last: u64,
+    },
+    /// A [`Fold`] has no snapshot, and the state cannot be built because the first records are
+    /// gone.
+    #[error(
+        "the fold `{name}` has no snapshot, and the records before {first} are gone; `adopt` a \
+         snapshot of the same function (available: {adoptable:?}), or read the remaining records \
+         with `records`"
+    )]
+    NoSnapshot {
+        /// The name of the fold.
+        name: String,
+        /// The number of the journal's first record.
+        first: u64,
+        /// The names of up to 16 snapshots that the fold can [adopt](Fold::adopt).
+        adoptable: Vec<String>,
     },
     /// The snapshot of a [`Fold`] cannot be decoded, and the state cannot be rebuilt because the
     /// first records are gone.
@@ -241,8 +258,9 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Returns [`JournalError`] if the name is empty or too long, or if the journal has messages of
-    /// another type.
+    /// Returns [`JournalError`] if the name is empty or too long, if the journal has messages of
+    /// another type, or if a later build could misread the type: a bincode type with an incomplete
+    /// layout, or a Postcard type without a schema hash.
     pub fn journal<M: RemoteMessage>(
         &self,
         name: &str,
@@ -251,6 +269,7 @@ impl Node {
         if name.is_empty() || name.len() > MAX_NAME_BYTES {
             return Err(JournalError::Name { length: name.len() });
         }
+        format::check_storable::<M>()?;
         // A deleted journal can be opened, so that an interrupted deletion can be completed.
         let format = store.backend().first_format(name);
         check_type::<M>(self.core(), name, format.as_ref().filter(|it| ***it != *DELETED_FORMAT))?;
@@ -261,7 +280,6 @@ impl Node {
         let journal = Journal { core, store: store.clone(), name, open, message: PhantomData };
         DeliveryRegistry::of(&journal.core).add_store(store);
         abandoned::start_monitor(&journal.core);
-        check_stored_format::<M>(&journal.core);
         Ok(journal)
     }
 }
@@ -273,15 +291,14 @@ impl NodeBuilder {
     /// The stored offsets prevent redelivery after both the journal's node and this node have
     /// crashed. If `store` is restored from a backup, the actors receive the records again that
     /// they handled since the backup.
+    ///
+    /// A node has one offset store, and fails to start if it is given two.
     pub fn offset_store(self, store: &Store) -> Self {
         let store = store.clone();
         self.before_opening(move |node| {
             DeliveryRegistry::of(node.core()).add_store(&store);
             let receiver: Option<Arc<JournalReceiver>> = node.core().slots.get();
-            if let Some(receiver) = receiver {
-                receiver.persist_in(&store);
-            }
-            Ok(())
+            receiver.map_or(Ok(()), |receiver| receiver.persist_in(&store))
         })
     }
 }
@@ -354,6 +371,9 @@ impl<M: RemoteMessage> Journal<M> {
     /// A record is handled when the actor returns without an error, or when the actor has [taken
     /// and confirmed](crate::node::ReplyTo::confirm) the reply. The actor then receives the next
     /// record. After a failure, the actor receives the same record again.
+    ///
+    /// The follower needs a [name](FollowerBuilder::named) unless the actor's node has a fixed
+    /// address.
     pub fn follow(&self, actor: &RemoteRef) -> FollowerBuilder {
         self.follow_builder(Target::Actor(actor.clone()))
     }
@@ -365,7 +385,8 @@ impl<M: RemoteMessage> Journal<M> {
     /// records of a member that stops are reassigned.
     ///
     /// Order is preserved only as far as concurrent processing allows. After a crash, more records
-    /// may be redelivered than with a single [follower](Self::follow).
+    /// may be redelivered than with a single [follower](Self::follow). The handlers must be
+    /// idempotent, and cannot use [`Transaction::handled`].
     pub fn share(&self, group: &Group) -> FollowerBuilder {
         self.follow_builder(Target::Group(group.clone()))
     }
@@ -389,7 +410,7 @@ impl<M: RemoteMessage> Journal<M> {
         if bytes.len() > limit {
             return Err(JournalError::TooLarge { size: bytes.len(), limit });
         }
-        self.core.diagnostics().check_readable(message, codec, M::MANIFEST, &bytes);
+        check_round_trip(message, codec, M::MANIFEST, &bytes)?;
         let format = FormatName { codec, manifest: format::without_codec::<M>() };
         Ok(WriteOp::Append { journal: Arc::clone(&self.name), format, message: bytes })
     }
@@ -452,11 +473,10 @@ impl<M> Journal<M> {
     ///
     /// # Errors
     ///
-    /// Returns [`StoreError`] if the store fails.
+    /// Returns [`StoreError::Synced`] for [`Retention::UntilConfirmed`] if the journal is, or has
+    /// been, [synced](Self::sync). Returns another [`StoreError`] if the store fails.
     pub async fn set_retention(&self, retention: Retention) -> Result<(), StoreError> {
-        sync::retention::note_retention(&self.core, &self.store, &self.name, retention);
-        let journal = Arc::clone(&self.name);
-        self.store.write(vec![WriteOp::SetRetention { journal, retention }]).await.map(drop)
+        sync::retention::set_retention(&self.core, &self.store, &self.name, retention).await
     }
 
     /// Stops the follower with the given [name](Follower::name), and deletes its offset and its

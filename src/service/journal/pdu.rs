@@ -22,7 +22,7 @@ pub(super) struct Batch {
     /// records do not show which records this actor has handled.
     pub(super) is_shared: bool,
     /// The [formats](crate::format) of the records. Each record refers to its format by an index
-    /// into this list.
+    /// into this list. A further entry [marks](Self::mark_as_retry) a retry.
     pub(super) formats: Vec<String>,
     /// The records. An empty list turns the batch into a control request:
     ///
@@ -64,6 +64,18 @@ pub(super) struct BatchResult {
 pub(super) struct Failure {
     pub(super) reason: Reason,
     pub(super) why: Option<String>,
+}
+
+impl Batch {
+    /// Marks a shared batch as a single follower's retry of one parked record. The mark is an
+    /// unused entry of `formats`, which nodes that do not know the mark ignore.
+    pub(super) fn mark_as_retry(&mut self) {
+        self.formats.push(RETRY_MARK.to_owned());
+    }
+
+    pub(super) fn is_retry(&self) -> bool {
+        self.records.len() == 1 && self.formats.get(1).is_some_and(|entry| entry == RETRY_MARK)
+    }
 }
 
 impl Failure {
@@ -173,6 +185,8 @@ impl RemoteMessage for BatchResult {
     const MANIFEST: &'static str = "tellwire.v1.Handled";
     type Codec = Bincode;
 }
+
+const RETRY_MARK: &str = "retry";
 
 #[cfg(test)]
 mod tests {

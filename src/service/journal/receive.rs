@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 pub(super) use self::in_flight::{CommitStatus, InFlightRecord};
 pub(super) use self::subscription::Subscription;
 use super::MAX_NAME_BYTES;
+use super::follow::{FollowError, has_fixed_address};
 use super::pdu::{Batch, BatchResult, Failure, NamedBatch};
 use super::restored::StoredPositions;
 use super::subscriptions::{SubscriptionId, Subscriptions};
@@ -26,7 +27,7 @@ use crate::node::core::Core;
 use crate::node::mailbox::route::Acceptor;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::peer::Peer;
-use crate::node::{ReplyTo, hooks};
+use crate::node::{ReplyTo, StartError, hooks};
 use crate::store::{
     Position, RecordStamp, Store, StoredPosition, WriteOp, eq_ignoring_term, key_without_term,
 };
@@ -59,9 +60,11 @@ pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Accep
     hooks::on_end(core, &receiver, |receiver, registration, _| {
         receiver.subscriptions.lock().remove_actor(registration);
     });
-    hooks::service_acceptor(&receiver, |receiver, batch, from, reply_to| {
-        if let Some((node, reply_to)) = from.address().zip(reply_to) {
-            receiver.handle_batch(batch, node, reply_to);
+    hooks::service_acceptor(&receiver, |receiver, batch: Batch, from, reply_to| {
+        let Some((node, reply_to)) = from.address().zip(reply_to) else { return };
+        match receiver.check_unnamed(&batch) {
+            Ok(()) => receiver.handle_batch(batch, node, reply_to),
+            Err(failure) => send_answer(Some((reply_to, failure.into()))),
         }
     })
 }
@@ -88,12 +91,25 @@ type CountedSubscription = (Arc<Subscription>, Arc<AtomicUsize>);
 impl JournalReceiver {
     /// Persists positions in `store` from now on, and loads the positions that the store already
     /// contains.
-    pub(super) fn persist_in(self: &Arc<Self>, store: &Store) {
+    pub(super) fn persist_in(self: &Arc<Self>, store: &Store) -> Result<(), StartError> {
+        if !self.store.get_or_init(|| store.clone()).ptr_eq(store) {
+            return Err(StartError::TwoOffsetStores);
+        }
         self.subscriptions.lock().init_cache(store.backend().positions());
         *self.stored_positions.lock() = StoredPositions::load(store);
-        if self.store.set(store.clone()).is_err() {
-            tracing::warn!("this node already persists its positions in another store");
+        Ok(())
+    }
+
+    /// Refuses the records of a single follower without a name, unless this node's address is
+    /// fixed. The journal keeps the offset of such a follower under that address.
+    fn check_unnamed(&self, batch: &Batch) -> Result<(), Failure> {
+        let is_fixed = || self.core.upgrade().is_none_or(|core| has_fixed_address(&core));
+        if batch.is_shared || batch.records.is_empty() || is_fixed() {
+            return Ok(());
         }
+        let actor = batch.follower.chars().take(MAX_NAME_BYTES).collect();
+        let why = Some(FollowError::Unnamed { actor }.to_string());
+        Err(Failure { reason: Reason::NotAccepted, why })
     }
 
     /// Handles a batch from another node or from this node. If positions are in a shared store and
@@ -360,6 +376,12 @@ fn stored_key(store: &Store, key: &Arc<str>, node: &Address) -> Arc<str> {
     if store.capabilities().is_shared { key_with_node(key, node).into() } else { Arc::clone(key) }
 }
 
+/// Returns the key of a position that covers only one retried record, given the key of the shared
+/// subscription. The record takes the place of the term.
+fn retry_key(key: &str, RecordStamp { time, number }: RecordStamp) -> Arc<str> {
+    format!("{number:016x}{time:016x}\0{key}").into()
+}
+
 fn key_with_node(key: &str, node: &Address) -> String {
     if key.contains(NAME_SEPARATOR) { key.to_owned() } else { format!("{key}\0{node}") }
 }
@@ -389,6 +411,7 @@ mod tests {
     use crate::Node;
     use crate::node::{Context, Peers, RemoteRef};
     use crate::store::Record;
+    use crate::transport::InProcessNetwork;
 
     fn batch(journal: &str, follower: &str, format: &str) -> Batch {
         let journal = journal.to_owned();
@@ -399,11 +422,16 @@ mod tests {
         Batch { source: 7, journal, follower, is_shared: false, formats, records, name: None }
     }
 
+    fn fixed_node() -> crate::node::NodeBuilder {
+        Node::builder("Test").transport(InProcessNetwork::new()).listen("mem://node:1")
+    }
+
     #[tokio::test]
     async fn subscription_exists_only_for_accepted_batch_until_actor_stops() {
-        let node = || Node::builder("Test").listen("tcp://127.0.0.1:0").start();
-        let receiving_node = node().await.unwrap();
-        let sending_node = node().await.unwrap();
+        let network = InProcessNetwork::new();
+        let node = |at| Node::builder("Test").transport(network.clone()).listen(at).start();
+        let receiving_node = node("mem://receiver:1").await.unwrap();
+        let sending_node = node("mem://sender:1").await.unwrap();
         let handler = async |_: u64, _: &mut Context| {};
         let actor = receiving_node.spawn("/user/open", handler).unwrap();
         let members = receiving_node.actor::<u64, _>("/user/members", handler).accept::<u64>();
@@ -449,7 +477,7 @@ mod tests {
 
     #[tokio::test]
     async fn records_of_restored_journal_are_new_despite_earlier_clock_skew() {
-        let node = Node::builder("Test").listen("tcp://127.0.0.1:0").start().await.unwrap();
+        let node = fixed_node().start().await.unwrap();
         let handled = Arc::new(AtomicUsize::new(0));
         let count = Arc::clone(&handled);
         let handler = async |handled: &mut Arc<AtomicUsize>, _: u64, _: &mut Context| {
@@ -474,7 +502,7 @@ mod tests {
 
     #[tokio::test]
     async fn undecodable_record_is_reported_with_details() {
-        let node = Node::builder("Test").listen("tcp://127.0.0.1:0").start().await.unwrap();
+        let node = fixed_node().start().await.unwrap();
         node.spawn("/user/open", async |_: String, _: &mut Context| {}).unwrap();
         let service = RemoteRef::to_service(node.core(), "/system/journal", &node.address());
         let truncated = batch("j", "/user/open", "bincode:tellwire.v1.String");
@@ -487,7 +515,7 @@ mod tests {
     /// legitimately resumes delivery to an actor without a position store.
     #[tokio::test]
     async fn new_actor_starts_after_first_record_only_if_batch_is_resent() {
-        let node = Node::builder("Test").listen("tcp://127.0.0.1:0").start().await.unwrap();
+        let node = fixed_node().start().await.unwrap();
         let service = RemoteRef::to_service(node.core(), "/system/journal", &node.address());
         let batch_from = |journal: &str, first: u64| {
             let mut batch = batch(journal, "/user/open", "bincode:tellwire.v1.u64");
@@ -527,13 +555,13 @@ mod tests {
 
     #[tokio::test]
     async fn subscriptions_of_disconnected_peers_are_evicted_over_limit() {
-        let node = Node::builder("Test").listen("tcp://127.0.0.1:0").start().await.unwrap();
+        let node = fixed_node().start().await.unwrap();
         node.spawn("/user/open", async |_: u64, _: &mut Context| {}).unwrap();
         let core = node.core();
         let mut counts = Vec::new();
         let receiver: Arc<JournalReceiver> = core.slots.get().unwrap();
         for port in 1..=10 {
-            let peer = core.peer(&format!("tcp://Test@gone:{port}").parse().unwrap()).unwrap();
+            let peer = core.peer(&format!("mem://Test@gone:{port}").parse().unwrap()).unwrap();
             for number in 0..4_000 {
                 let name = format!("{port}.{number}");
                 let batch = batch(&name, "/user/open", "bincode:tellwire.v1.u64");

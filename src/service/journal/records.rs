@@ -97,22 +97,44 @@ impl<M: RemoteMessage> Records<M> {
     /// Other records may have taken the numbers of the lost records, so create a new reader and
     /// read the journal again.
     pub async fn next(&mut self) -> Result<Option<Record<M>>, JournalError> {
+        let next = self.next_without_skipping().await;
+        if matches!(next, Err(JournalError::Unreadable { .. })) {
+            if let Some(unreadable) = self.buffer.pop_front() {
+                self.pass(&unreadable);
+            }
+        }
+        next
+    }
+
+    /// Like [`next`](Self::next), but stays in front of an unreadable record.
+    pub(super) async fn next_without_skipping(
+        &mut self,
+    ) -> Result<Option<Record<M>>, JournalError> {
         if self.buffer.is_empty() {
             self.buffer = self.read().await?.into();
         }
-        let Some(StoredRecord { number, time, origin_time, format, message }) =
-            self.buffer.pop_front()
-        else {
-            return Ok(None);
-        };
-        (self.after, self.time) = (number, time);
-        self.bytes += message.len() as u64;
-        let format_name = self.formats.name(&self.journal.store, format)?;
-        let message = self.decode(&format_name, &message);
+        let Some(stored) = self.buffer.pop_front() else { return Ok(None) };
+        let record = self.decode_record(&stored);
+        if record.is_ok() {
+            self.pass(&stored);
+        } else {
+            self.buffer.push_front(stored);
+        }
+        record.map(Some)
+    }
+
+    fn pass(&mut self, record: &StoredRecord) {
+        (self.after, self.time) = (record.number, record.time);
+        self.bytes += record.message.len() as u64;
+    }
+
+    fn decode_record(&mut self, stored: &StoredRecord) -> Result<Record<M>, JournalError> {
+        let number = stored.number;
+        let format_name = self.formats.name(&self.journal.store, stored.format)?;
+        let message = self.decode(&format_name, &stored.message);
         let message = message.map_err(|error| JournalError::Unreadable { number, why: error })?;
-        let time = SystemTime::UNIX_EPOCH.checked_add(Duration::from_micros(origin_time));
-        let time = time.unwrap_or(SystemTime::UNIX_EPOCH);
-        Ok(Some(Record { number, time, message }))
+        let time = SystemTime::UNIX_EPOCH.checked_add(Duration::from_micros(stored.origin_time));
+        Ok(Record { number, time: time.unwrap_or(SystemTime::UNIX_EPOCH), message })
     }
 
     pub(super) fn has_read_incompletely(&self) -> bool {

@@ -210,10 +210,11 @@ impl SingleFollower {
     /// is already past the record.
     async fn retry_parked(&mut self, source: &mut Source, record: Record) {
         let result = loop {
-            let batch = match source.build_batch(self.actor.path(), iter::once(&record), true) {
+            let mut batch = match source.build_batch(self.actor.path(), iter::once(&record), true) {
                 Ok(batch) => batch,
                 Err(error) => break Failure::undelivered(error.to_string()).into(),
             };
+            batch.mark_as_retry();
             let answer = self.ask(source, &batch).await;
             let timed_out = matches!(answer, Err(AskError::Timeout(_)));
             let result = batch_result(answer);

@@ -21,9 +21,15 @@ use tracing_subscriber::layer::{self, SubscriberExt};
 use super::{Journal, Retention, Store};
 use crate::Node;
 use crate::node::{Context, Delivery};
+use crate::transport::InProcessNetwork;
 
 async fn start() -> (Node, Store, Journal<u64>) {
-    let node = Node::builder("Test").listen("tcp://127.0.0.1:0").start().await.unwrap();
+    let node = Node::builder("Test")
+        .transport(InProcessNetwork::new())
+        .listen("mem://node:1")
+        .start()
+        .await
+        .unwrap();
     let store = Store::in_memory();
     let numbers = node.journal("numbers", &store).unwrap();
     (node, store, numbers)
@@ -62,7 +68,10 @@ async fn success_resets_backoff() {
 #[tokio::test(flavor = "multi_thread")]
 async fn short_lived_journals_leave_bounded_number_of_positions() {
     let positions = Store::in_memory();
-    let builder = Node::builder("Test").listen("tcp://127.0.0.1:0").offset_store(&positions);
+    let builder = Node::builder("Test")
+        .transport(InProcessNetwork::new())
+        .listen("mem://node:1")
+        .offset_store(&positions);
     let node = builder.start().await.unwrap();
     node.spawn("/user/open", async |_: u64, _: &mut Context| {}).unwrap();
     // Simulate a store that has accumulated too many positions since its last trim.

@@ -9,7 +9,7 @@ use super::receive::{CommitStatus, InFlightRecord};
 use super::{Journal, JournalError};
 use crate::codec::RemoteMessage;
 use crate::node::Context;
-use crate::store::{Outcome, RecordStamp, Store, StoreError, WriteOp};
+use crate::store::{Outcome, Store, StoreError, WriteOp};
 
 /// An atomic set of writes to the journals of one store. Created by [`Store::transaction`].
 ///
@@ -17,9 +17,7 @@ use crate::store::{Outcome, RecordStamp, Store, StoreError, WriteOp};
 /// transaction without calling [`commit`](Self::commit) discards the writes.
 ///
 /// With [`handled`](Self::handled), a follower commits the effect of a record together with its
-/// position, so the effect is applied exactly once. This does not apply to [worker
-/// groups](Journal::share) or to [retries](Journal::retry) of parked records, which have no
-/// position.
+/// position, so the effect is applied exactly once.
 ///
 /// # Failures
 ///
@@ -131,27 +129,13 @@ impl Transaction {
 
     /// Marks the record that the actor is processing as handled, as part of the transaction.
     ///
-    /// No position is written if the current message is not a journal record, or if the record is
-    /// [shared](Journal::share).
+    /// No position is written if the current message is not a journal record. The members of a
+    /// [worker group](Journal::share) have no position, so there the commit fails with
+    /// [`StoreError::SharedRecord`].
     pub fn handled(mut self, cx: &Context) -> Self {
         let handling = cx.handling().map(Arc::clone);
-        let in_flight =
+        self.in_flight =
             handling.and_then(|handling| handling.as_any().downcast::<InFlightRecord>().ok());
-        let key = in_flight.as_ref().and_then(|record| record.stored_key(&self.store));
-        if let Some((in_flight, key)) = in_flight.as_ref().zip(key) {
-            let RecordStamp { time, number } = in_flight.stamp;
-            let last_committed = in_flight.last_committed();
-            let gaps = in_flight.gaps();
-            self.ops.push(WriteOp::SetPosition {
-                key,
-                time,
-                number,
-                gaps,
-                is_first: true,
-                previous_committed: last_committed,
-            });
-        }
-        self.in_flight = in_flight;
         self
     }
 
@@ -169,7 +153,10 @@ impl Transaction {
     /// written, but never partially. A follower that drops the future, for example after a timeout,
     /// must return an error from its handler. Otherwise, the record counts as handled even if
     /// nothing was written.
-    pub async fn commit(self) -> Result<Committed, StoreError> {
+    pub async fn commit(mut self) -> Result<Committed, StoreError> {
+        if let Some(record) = &self.in_flight {
+            self.ops.push(record.handled_op(&self.store)?);
+        }
         let set_status = |status| {
             if let Some(record) = &self.in_flight {
                 record.set_commit_status(status);
@@ -186,13 +173,12 @@ impl Transaction {
                 }
             })?;
         }
-        let writes_position = self.ops.iter().any(|op| matches!(op, WriteOp::SetPosition { .. }));
         let outcome =
             self.store.write(self.ops).await.inspect_err(|_| set_status(CommitStatus::Unknown))?;
         for action in self.after_commit {
             action();
         }
-        if let Some(in_flight) = self.in_flight.as_ref().filter(|_| writes_position) {
+        if let Some(in_flight) = &self.in_flight {
             let is_refused = matches!(outcome, Outcome::AlreadyHandled);
             in_flight
                 .on_commit_result(&self.store, is_refused)

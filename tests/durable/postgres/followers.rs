@@ -291,7 +291,7 @@ async fn fold_and_forget_work_across_nodes() {
     let (_second_node, second) = numbers(&url).await;
     first.append_all(&(1..=1_000).collect::<Vec<_>>()).await.unwrap();
     for journal in [&first, &second] {
-        let mut sum = journal.fold(0_u64, |sum, record| *sum += record.message);
+        let mut sum = journal.fold("sum", 0_u64, |sum, record| *sum += record.message);
         assert_eq!(sum.state().await, Ok(&500_500));
     }
     let follower = first.follow(&first_node.resolve("/user/absent").unwrap()).start().unwrap();

@@ -75,7 +75,7 @@ async fn sync_exchanges_only_new_records() {
     };
     let hub = start(99).await;
     let theirs = hub.journal::<u64>("visits", &Store::in_memory()).unwrap();
-    theirs.open_to(Peers::Any);
+    theirs.open_to(Peers::Any).unwrap();
     for (index, backend) in route.iter().enumerate() {
         let node = start(index + 1).await;
         let ours = node.journal::<u64>("visits", &backend.open().await).unwrap();

@@ -64,7 +64,7 @@ pub(super) async fn fold_into<S: Build>(store: &Store, state: Value) -> (Value, 
         journal.append(&String::new()).await.unwrap();
     }
     let mut steps = 0;
-    let mut fold = journal.fold(S::default(), |folded, _| {
+    let mut fold = journal.fold("order", S::default(), |folded, _| {
         *folded = S::from_json(&state);
         steps += 1;
     });
@@ -75,19 +75,20 @@ pub(super) async fn fold_into<S: Build>(store: &Store, state: Value) -> (Value, 
 }
 
 #[derive(Debug, PartialEq)]
-struct Sum {
-    points: u64,
+pub(super) struct Sum {
+    pub(super) points: u64,
     steps: u32,
     is_reported: bool,
 }
 
-async fn sum_points<S: Build>(store: &Store) -> Sum {
+pub(super) async fn sum_points<S: Build>(store: &Store) -> Sum {
     let node = node::<S>().await;
     let mut steps = 0;
-    let mut fold = node.journal::<S>("orders", store).unwrap().fold(0_u64, |sum, record| {
-        *sum += record.message.to_json()["points"].as_u64().unwrap_or(0);
-        steps += 1;
-    });
+    let mut fold =
+        node.journal::<S>("orders", store).unwrap().fold("points", 0_u64, |sum, record| {
+            *sum += record.message.to_json()["points"].as_u64().unwrap_or(0);
+            steps += 1;
+        });
     let points = *fold.state().await.unwrap();
     drop(fold);
     let is_reported = problem(&node, Code::MessageFieldsDropped).await.is_some();

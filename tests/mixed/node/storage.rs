@@ -43,7 +43,8 @@ pub(super) async fn run_host(url: &str, seeds: &[String]) -> Result<(), Box<dyn 
     };
     let entities = entities.collection(LINES).shards(16).persist_in(&store).start()?;
     let visits = node.journal::<String>("visits", &Store::in_memory())?;
-    visits.open_to(Peers::Any);
+    // The released version returns no `Result`.
+    _ = visits.open_to(Peers::Any);
     node.spawn("/user/billing", async |_: String, _: &mut Context| {})?;
     let mut reader = Reader::default();
     println!("{}", node.address());
@@ -60,7 +61,7 @@ pub(super) async fn run_host(url: &str, seeds: &[String]) -> Result<(), Box<dyn 
             }
             ["follow", peer] => {
                 let billing = node.resolve(format!("{peer}/user/billing"))?;
-                let follower = visits.follow(&billing).start()?;
+                let follower = visits.follow(&billing).named("billing").start()?;
                 let number = visits.append(&"visit".to_owned()).await?;
                 follower.when_confirmed(number).await.to_string()
             }

@@ -29,6 +29,9 @@ impl InFlightRecord {
         store: &Store,
         is_refused: bool,
     ) -> Result<(), StoreError> {
+        if self.is_retry {
+            return Ok(());
+        }
         if !is_refused {
             let state = &mut *self.subscription.state.lock();
             state.last_committed = self.stamp.number;

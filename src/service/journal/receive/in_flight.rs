@@ -6,16 +6,18 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::{Subscription, stored_key};
+use super::{Subscription, retry_key, stored_key};
 use crate::event::Reason;
 use crate::node::peer::reply_to::{CompletionCallback, Unhandled};
-use crate::store::{Gaps, RecordStamp, Store};
+use crate::store::{Gaps, RecordStamp, Store, StoreError, WriteOp};
 
 /// The record that an actor is processing. Acts as the reply target of the message, and is notified
 /// when the handler ends.
 pub(in crate::service::journal) struct InFlightRecord {
     pub(super) subscription: Arc<Subscription>,
     pub(in crate::service::journal) stamp: RecordStamp,
+    /// Whether the record is a single follower's parked record, which lies before its position.
+    pub(super) is_retry: bool,
     commit_status: Mutex<CommitStatus>,
 }
 
@@ -30,8 +32,8 @@ pub(in crate::service::journal) enum CommitStatus {
 }
 
 impl InFlightRecord {
-    pub(super) fn new(subscription: Arc<Subscription>, stamp: RecordStamp) -> Self {
-        Self { subscription, stamp, commit_status: Mutex::default() }
+    pub(super) fn new(subscription: Arc<Subscription>, stamp: RecordStamp, is_retry: bool) -> Self {
+        Self { subscription, stamp, is_retry, commit_status: Mutex::default() }
     }
 
     /// Notes the result of a transaction for this record. `CommitStatus::Committed` is final.
@@ -42,21 +44,38 @@ impl InFlightRecord {
         }
     }
 
+    /// Returns the operation that marks this record as handled, and refuses its write if the record
+    /// was handled before.
+    pub(in crate::service::journal) fn handled_op(
+        &self,
+        store: &Store,
+    ) -> Result<WriteOp, StoreError> {
+        if self.subscription.is_shared && !self.is_retry {
+            return Err(StoreError::SharedRecord);
+        }
+        let stopped = || store.backend().store_error("this node has stopped");
+        let key = self.stored_key(store).ok_or_else(stopped)?;
+        let (key, gaps, previous_committed) = if self.is_retry {
+            (retry_key(&key, self.stamp), Gaps::new(), 0)
+        } else {
+            (key, self.gaps(), self.last_committed())
+        };
+        let RecordStamp { time, number } = self.stamp;
+        Ok(WriteOp::SetPosition { key, time, number, gaps, is_first: true, previous_committed })
+    }
+
     /// Returns the ranges of earlier records that the actor is not known to have handled.
-    pub(in crate::service::journal) fn gaps(&self) -> Gaps {
+    fn gaps(&self) -> Gaps {
         let mut position = self.subscription.position();
         position.mark_handled(self.stamp);
         position.gaps
     }
 
-    /// Returns the key under which `store` keeps the actor's position, or `None` if the
-    /// subscription is shared or the node has stopped.
-    pub(in crate::service::journal) fn stored_key(&self, store: &Store) -> Option<Arc<str>> {
-        let Subscription { receiver, key, is_shared, .. } = &*self.subscription;
-        let core = receiver
-            .upgrade()
-            .and_then(|receiver| receiver.core.upgrade())
-            .filter(|_| !is_shared)?;
+    /// Returns the key under which `store` keeps the actor's position, or `None` if the node has
+    /// stopped.
+    pub(super) fn stored_key(&self, store: &Store) -> Option<Arc<str>> {
+        let Subscription { receiver, key, .. } = &*self.subscription;
+        let core = receiver.upgrade()?.core.upgrade()?;
         Some(stored_key(store, key, core.address()))
     }
 }

@@ -52,6 +52,8 @@ pub(super) struct State {
     position: Position,
     /// Whether the batch contains a single record, as it does for a retry.
     is_single_record: bool,
+    /// Whether the batch is a single follower's retry of a parked record.
+    is_retry: bool,
     saved_at: Option<Instant>,
     /// Whether the actor has handled a previously skipped record since the position was last saved.
     has_filled_gap: bool,
@@ -200,6 +202,7 @@ impl Subscription {
         if std::mem::take(&mut state.has_new_store) {
             self.warn_of_new_store(batch.records.first());
         }
+        state.is_retry = batch.is_retry();
         let mut records = VecDeque::from(batch.records);
         state.is_single_record = records.len() == 1;
         let through = state.retain_unhandled(&mut records);
@@ -291,7 +294,8 @@ impl Subscription {
         codec: Decoder,
         cached_route: Option<CachedRoute>,
     ) -> Option<CachedRoute> {
-        let in_flight = Arc::new(InFlightRecord::new(Arc::clone(self), record.stamp()));
+        let is_retry = self.is_shared && self.state.lock().is_retry;
+        let in_flight = Arc::new(InFlightRecord::new(Arc::clone(self), record.stamp(), is_retry));
         let cached_route = cached_route.filter(|cached_route| {
             cached_route.format == record.format && cached_route.is_valid(core)
         });

@@ -120,15 +120,22 @@ debug_in_words!(SyncError);
 impl<M: RemoteMessage> Journal<M> {
     /// Allows `peers` to sync with this journal for as long as this node runs. By default, no peer
     /// may sync.
-    pub fn open_to(&self, peers: Peers) {
-        retention::note_sync(&self.core, &self.store, &self.name);
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StoreError::Synced`] if the journal has the policy
+    /// [`UntilConfirmed`](super::Retention::UntilConfirmed). The journal then stays closed.
+    pub fn open_to(&self, peers: Peers) -> Result<(), StoreError> {
+        retention::claim_sync(&self.store, &self.name)?;
         if let Some(server) = self.core.slots.get::<SyncServer>() {
             server.open(&self.open, &self.store, peers, CodecEntry::decodes::<M>);
         }
+        Ok(())
     }
 
     /// Syncs this journal with the journal of the same name on `peer`. Each side receives the
-    /// records that it lacks.
+    /// records that it lacks. The sync fails if the journal has the policy
+    /// [`UntilConfirmed`](super::Retention::UntilConfirmed).
     ///
     /// ```standalone_crate
     /// # use tellwire::Node;
@@ -137,7 +144,7 @@ impl<M: RemoteMessage> Journal<M> {
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let hub = Node::builder("Clinic").listen("tcp://127.0.0.1:0").start().await?;
     /// # let site = Node::builder("Clinic").listen("tcp://127.0.0.1:0").start().await?;
-    /// hub.journal::<String>("visits", &Store::in_memory())?.open_to(Peers::Any);
+    /// hub.journal::<String>("visits", &Store::in_memory())?.open_to(Peers::Any)?;
     ///
     /// let visits = site.journal::<String>("visits", &Store::in_memory())?;
     /// visits.append(&"ada, 9:15".to_owned()).await?;
@@ -146,7 +153,6 @@ impl<M: RemoteMessage> Journal<M> {
     /// # Ok(()) }
     /// ```
     pub fn sync(&self, peer: &Address) -> SyncBuilder {
-        retention::note_sync(&self.core, &self.store, &self.name);
         let core = Arc::clone(&self.core);
         let store = self.store.clone();
         let journal = Arc::clone(&self.name);

@@ -1,56 +1,63 @@
-//! Reports journals whose retention deletes records that a sync has not transferred.
+//! Keeps syncs and [`Retention::UntilConfirmed`] apart, because that policy would delete records
+//! that no peer has received.
+//!
+//! Within a process, whichever comes second is refused. A program usually sets the policy before
+//! its first sync, so a sync also stores a follower that never confirms a record. The follower
+//! protects the records from later runs, and from other nodes of the same database.
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-
-use crate::deterministic::HashSet;
-use crate::diagnostic::{Code, Diagnostic, Subject};
 use crate::node::core::Core;
-use crate::store::{Retention, Store};
+use crate::store::{JournalUse, Retention, SYNC_FOLLOWER, Store, StoreError, WriteOp};
 
-/// The journals of a node, each with the ID of its store. Bounded like the retention policies.
-#[derive(Default)]
-struct Journals {
-    synced: HashSet<(u128, Arc<str>)>,
-    until_confirmed: HashSet<(u128, Arc<str>)>,
+/// Notes that a journal is synced or open to syncs.
+pub(super) fn claim_sync(store: &Store, journal: &Arc<str>) -> Result<(), StoreError> {
+    let is_allowed = store.journals().claim(journal, JournalUse::Synced);
+    if is_allowed { Ok(()) } else { Err(conflict(journal)) }
 }
 
-/// Records that a journal is synced or open to syncs.
-pub(super) fn note_sync(core: &Core, store: &Store, journal: &Arc<str>) {
-    update(core, store, journal, |journals, id| _ = journals.synced.insert(id));
+/// Stores the follower that marks a journal as synced. The store knows followers only of journals
+/// that have records, so each sync repeats this call until it has had an effect.
+pub(super) async fn mark_synced(core: &Core, store: &Store, journal: &Arc<str>) {
+    if store.journals().use_of(journal) != Some(JournalUse::Synced) {
+        return;
+    }
+    let follower = SYNC_FOLLOWER.into();
+    let add = WriteOp::AddFollower { journal: Arc::clone(journal), follower, number: 0 };
+    // A store that cannot be written can still send its records, and the next sync tries again.
+    if store.write(vec![add]).await.is_ok() && is_marked(core, store, journal).await == Ok(true) {
+        store.journals().claim(journal, JournalUse::MarkedAsSynced);
+    }
 }
 
-/// Records the retention policy of a journal.
-pub(in crate::service::journal) fn note_retention(
+/// Sets the retention policy of a journal, unless the policy conflicts with a sync.
+pub(in crate::service::journal) async fn set_retention(
     core: &Core,
     store: &Store,
     journal: &Arc<str>,
     retention: Retention,
-) {
-    update(core, store, journal, |journals, id| match retention {
-        Retention::UntilConfirmed => _ = journals.until_confirmed.insert(id),
-        _ => _ = journals.until_confirmed.remove(&id),
-    });
+) -> Result<(), StoreError> {
+    let is_until_confirmed = retention == Retention::UntilConfirmed;
+    if is_until_confirmed
+        && (is_marked(core, store, journal).await?
+            || !store.journals().claim(journal, JournalUse::UntilConfirmed))
+    {
+        return Err(conflict(journal));
+    }
+    store.write(vec![WriteOp::SetRetention { journal: Arc::clone(journal), retention }]).await?;
+    if !is_until_confirmed {
+        store.journals().end_until_confirmed(journal);
+    }
+    Ok(())
 }
 
-fn update(
-    core: &Core,
-    store: &Store,
-    journal: &Arc<str>,
-    change: impl FnOnce(&mut Journals, (u128, Arc<str>)),
-) {
-    let journals = core.slots.get_or_init(Arc::<Mutex<Journals>>::default);
-    let mut journals = journals.lock();
-    let id = (store.id(), Arc::clone(journal));
-    change(&mut journals, id.clone());
-    let (code, subject) = (Code::JournalSyncUnprotected, Subject::journal(journal));
-    if journals.synced.contains(&id) && journals.until_confirmed.contains(&id) {
-        let message = "`Retention::UntilConfirmed` deletes records that sync peers have not \
-            received; keep all records, or use `Retention::For` with more than the longest \
-            offline period";
-        core.diagnostics().raise(Diagnostic::new(code, subject, message));
-    } else {
-        core.diagnostics().clear(code, subject);
-    }
+async fn is_marked(core: &Core, store: &Store, journal: &Arc<str>) -> Result<bool, StoreError> {
+    let reader = store.clone();
+    let journal = Arc::clone(journal);
+    let read = move || reader.backend().read_confirmed(&journal, SYNC_FOLLOWER);
+    Ok(store.run_blocking(core, read).await.transpose()?.flatten().is_some())
+}
+
+fn conflict(journal: &str) -> StoreError {
+    StoreError::Synced { journal: journal.to_owned() }
 }

@@ -10,6 +10,7 @@ use tokio::sync::Semaphore;
 use super::delta::{Delta, PackedDelta, is_foreign_format, pack};
 use super::forks::{forked_parts, split_ops};
 use super::pdu::{MissingRange, Refusal, Request, SyncAnswer, SyncPdu};
+use super::retention::mark_synced;
 use super::tracker::{MissedCounts, warn_of_missed};
 use crate::address::Address;
 use crate::codec::{CodecEntry, encode};
@@ -103,6 +104,7 @@ impl SyncServer {
             if let Some((event, reason)) = answer.as_ref().err().and_then(describe_refusal) {
                 log_refusal(&task_core, &journal.name, &journal.name, &reply_to, event, reason);
             }
+            mark_synced(&task_core, &journal.store, &journal.name).await;
             drop(permit);
             reply(reply_to, answer.unwrap_or_else(SyncAnswer::Refused));
         });

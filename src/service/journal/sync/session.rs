@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::delta::{Delta, MAX_DELTA_BYTES, PackedDelta, count_between, is_foreign_format, pack};
 use super::forks::{forked_parts, split_ops};
 use super::pdu::{EncodedDelta, MissingRange, Refusal, Request, SyncAnswer, SyncPdu};
+use super::retention::{claim_sync, mark_synced};
 use super::server::merge;
 use super::tracker::{MissedCounts, SyncTracker, warn_of_missed};
 use super::{SyncError, SyncReport};
@@ -88,14 +89,16 @@ impl Session {
     }
 
     /// Runs the sync, and reports its result to the node's delivery status.
-    pub(super) async fn run(self) -> Result<SyncReport, SyncError> {
+    pub(super) async fn run(mut self) -> Result<SyncReport, SyncError> {
+        claim_sync(&self.store, &self.journal)?;
         let tracker = SyncTracker::start(&self.core, &self.store, &self.journal, &self.peer).await;
         let result = self.exchange_all().await;
+        mark_synced(&self.core, &self.store, &self.journal).await;
         tracker.finish(&result);
         result
     }
 
-    async fn exchange_all(mut self) -> Result<SyncReport, SyncError> {
+    async fn exchange_all(&mut self) -> Result<SyncReport, SyncError> {
         let started = Instant::now();
         // With a shared store, the message type may not have been checked yet.
         let first = self.read(|store, journal| store.backend().read_first_format(journal)).await?;
@@ -121,7 +124,7 @@ impl Session {
             if !matches!(result, RoundResult::Diverged) {
                 self.stats.is_exhausted = matches!(result, RoundResult::Exhausted);
                 self.stats.took = started.elapsed();
-                return Ok(self.stats);
+                return Ok(self.stats.clone());
             }
         }
         Err(self.error("other nodes keep changing the same records"))

@@ -18,7 +18,7 @@ async fn journal_closes_with_its_last_handle() {
     let handles: [Box<dyn Send>; 4] = [
         Box::new(numbers.clone()),
         Box::new(numbers.records(1)),
-        Box::new(numbers.fold(0_u64, |_, _| {})),
+        Box::new(numbers.fold("total", 0_u64, |_, _| {})),
         Box::new(node.journal::<u64>("numbers", &store).unwrap()),
     ];
     drop(numbers);
@@ -51,7 +51,7 @@ async fn closed_journal_leaves_no_entry_in_memory() {
     let name = Arc::downgrade(&numbers.name);
     numbers.set_retention(Retention::UntilConfirmed).await.unwrap();
     numbers.set_retention(Retention::All).await.unwrap();
-    drop(numbers.fold(0_u64, |_, _| {}).named("total"));
+    drop(numbers.fold("total", 0_u64, |_, _| {}));
     drop(numbers);
     timeout(TIMEOUT / 10, wait_until(|| name.strong_count() == 0)).await.unwrap();
 }

@@ -146,7 +146,8 @@ async fn follower_parks_a_record_with_another_schema() {
         let source = start::<RIGHT>().await;
         let accounts = source.journal::<Account<RIGHT>>("accounts", &store).unwrap();
         let audit = source.resolve(format!("{}/user/audit", receiver.address())).unwrap();
-        assert!(accounts.follow(&audit).max_attempts(1).start().unwrap().when_confirmed(3).await);
+        let follower = accounts.follow(&audit).named("audit").max_attempts(1).start().unwrap();
+        assert!(follower.when_confirmed(3).await);
         assert_eq!([received.recv().await, received.recv().await], [Some(1), Some(3)]);
         let parked = accounts.parked().await.unwrap();
         assert!(matches!(&parked[..], [record] if record.number == 2 && record.message.is_none()));
@@ -162,7 +163,7 @@ async fn sync_carries_the_schema_in_both_directions() {
         let end = Store::in_memory();
         append_from_each_build(&origin).await;
         let hub = start::<UNHASHED>().await;
-        hub.journal::<Account<UNHASHED>>("accounts", &middle).unwrap().open_to(Peers::Any);
+        hub.journal::<Account<UNHASHED>>("accounts", &middle).unwrap().open_to(Peers::Any).unwrap();
         let site = start::<RIGHT>().await;
         let sync =
             |store| site.journal::<Account<RIGHT>>("accounts", store).unwrap().sync(&hub.address());
@@ -175,7 +176,8 @@ async fn sync_carries_the_schema_in_both_directions() {
 /// Folds the journal `numbers` into an account containing the sum and a marker of the build.
 pub(super) async fn total<const HASH: u64>(store: &Store) -> Result<u64, JournalError> {
     let numbers = start::<HASH>().await.journal::<u64>("numbers", store)?;
-    let mut total = numbers.fold(Account::<HASH>(HASH), |sum, record| sum.0 += record.message);
+    let mut total =
+        numbers.fold("total", Account::<HASH>(HASH), |sum, record| sum.0 += record.message);
     Ok(total.state().await?.0)
 }
 
@@ -198,22 +200,23 @@ async fn snapshot_with_another_schema_is_neither_read_nor_overwritten() {
 }
 
 #[tokio::test]
-async fn snapshot_of_a_build_that_could_not_read_the_records_is_not_used() {
-    /// Sums the readable records, as a program does that logs errors and continues.
-    async fn sum<const HASH: u64>(store: &Store) -> u64 {
+async fn snapshot_of_a_build_with_another_record_schema_is_not_used() {
+    async fn sum<const HASH: u64>(store: &Store) -> Result<u64, JournalError> {
         let accounts = open::<HASH>(store).await;
-        let mut sum = accounts.fold(0_u64, |sum, record| *sum += record.message.0);
-        loop {
-            if let Ok(sum) = sum.state().await {
-                return *sum;
-            }
-        }
+        accounts.fold("sum", 0_u64, |sum, record| *sum += record.message.0).state().await.copied()
     }
     for location in StoreLocation::all() {
         let store = location.open().await;
-        append_from_each_build(&store).await;
-        assert_eq!(sum::<WRONG>(&store).await, 1 + 2);
-        assert_eq!(sum::<RIGHT>(&store).await, 1 + 3);
+        open::<WRONG>(&store).await.append(&Account(2)).await.unwrap();
+        assert_eq!(sum::<WRONG>(&store).await, Ok(2));
+        open::<RIGHT>(&store).await.append(&Account(3)).await.unwrap();
+        for (sum, unreadable) in [(sum::<RIGHT>(&store).await, 1), (sum::<WRONG>(&store).await, 2)]
+        {
+            assert!(
+                matches!(sum, Err(JournalError::Unreadable { number, .. }) if number == unreadable),
+                "{sum:?}"
+            );
+        }
     }
 }
 
@@ -228,10 +231,11 @@ async fn named_fold_does_not_decode_the_snapshot_of_another_type() {
     }
     let numbers = start::<RIGHT>().await.journal::<u64>("numbers", &Store::in_memory()).unwrap();
     numbers.append(&7).await.unwrap();
-    let sum = numbers.fold(Account::<RIGHT>(0), |sum, record| sum.0 += record.message);
-    assert_eq!(sum.named("summary").state().await.unwrap().0, 7);
-    let count = numbers.fold(Count(0), |count, _| count.0 += 1);
-    assert_eq!(count.named("summary").state().await.unwrap().0, 1);
+    let mut sum =
+        numbers.fold("summary", Account::<RIGHT>(0), |sum, record| sum.0 += record.message);
+    assert_eq!(sum.state().await.unwrap().0, 7);
+    let mut count = numbers.fold("summary", Count(0), |count, _| count.0 += 1);
+    assert_eq!(count.state().await.unwrap().0, 1);
 }
 
 #[cfg(feature = "entities")]

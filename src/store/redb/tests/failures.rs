@@ -419,19 +419,20 @@ async fn runtime_threads_never_block_on_disk() {
     );
     node.spawn("/user/adder", async |_: u64, _: &mut Context| {}).unwrap();
     let adder = node.resolve(node.path("/user/adder").unwrap()).unwrap();
-    let follower = numbers.follow(&adder).start().unwrap();
+    let follower = numbers.follow(&adder).named("adder").start().unwrap();
     assert!(follower.when_confirmed(3).await);
     let shared = numbers.share(&node.group("adders")).start().unwrap();
-    let mut sum = numbers.fold(0_u64, |sum, number| *sum += number.message);
+    let mut sum = numbers.fold("sum", 0_u64, |sum, number| *sum += number.message);
     assert_eq!(sum.state().await, Ok(&6));
     numbers.set_retention(Retention::UntilConfirmed).await.unwrap();
     assert_eq!(numbers.remove_follower(follower.name()).await, Ok(true));
     shared.stop();
+    numbers.set_retention(Retention::All).await.unwrap();
     // Sync in both roles: as the initiator and as the responder.
     let other = node.journal::<u64>("numbers", &Store::in_memory()).unwrap();
     other.append(&4).await.unwrap();
     for (initiator, responder) in [(&numbers, &other), (&other, &numbers)] {
-        responder.open_to(Peers::Any);
+        responder.open_to(Peers::Any).unwrap();
         initiator.sync(&node.address()).await.unwrap();
     }
     assert_eq!(numbers.last(), Ok(4));

@@ -15,6 +15,7 @@ use crate::store::health::tests::Levels;
 use crate::store::redb::schema::RedbBackend;
 use crate::store::redb::writer::Writer;
 use crate::store::{FormatName, ReadLimit, Store, StoreError, Write, WriteOp};
+use crate::transport::InProcessNetwork;
 
 /// Opens a file as soon as the previous run has closed the file.
 async fn open_when_closed<T>(open: impl Fn() -> Result<T, StoreError>) -> T {
@@ -54,7 +55,12 @@ async fn follow(node: &Node, file: &Path, actor: &RemoteRef, last: u64, forget_f
 
 #[tokio::test]
 async fn restored_journal_delivers_new_records_despite_earlier_timestamps() {
-    let node = Node::builder("Test").listen("tcp://127.0.0.1:0").start().await.unwrap();
+    let node = Node::builder("Test")
+        .transport(InProcessNetwork::new())
+        .listen("mem://node:1")
+        .start()
+        .await
+        .unwrap();
     let (sender, mut inbox) = mpsc::unbounded_channel();
     let forward = async |sender: &mut mpsc::UnboundedSender<u64>, number: u64, _: &mut Context| {
         sender.send(number)
