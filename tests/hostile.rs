@@ -80,7 +80,8 @@ struct PanicsOnDecode;
 struct PanicsOnConversion;
 
 impl<'de> Deserialize<'de> for Counted {
-    fn deserialize<D: Deserializer<'de>>(_: D) -> Result<Self, D::Error> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        <()>::deserialize(deserializer)?;
         DECODED.fetch_add(1, Ordering::Relaxed);
         Ok(Self)
     }
@@ -114,7 +115,7 @@ tellwire::remote_messages! {
     "hostile.v1.Units" => Units,
     "hostile.v1.Texts" => Texts,
     "hostile.v1.Counted" => Counted,
-    "hostile.v1.Bomb" => PanicsOnDecode,
+    "hostile.v1.Bomb" => PanicsOnDecode { by_position },
     "hostile.v1.Fuse" => PanicsOnConversion,
 }
 

@@ -5,7 +5,6 @@
 //! keep the wire name apart from the rest of the format.
 
 mod description;
-#[cfg(any(feature = "entities", feature = "store"))]
 mod dropped;
 mod interned;
 #[cfg(feature = "entities")]
@@ -20,9 +19,10 @@ use parking_lot::RwLock;
 pub(crate) use self::description::{Described, Description};
 #[cfg(any(feature = "entities", feature = "store"))]
 pub(crate) use self::dropped::decode_watching;
+pub(crate) use self::dropped::{MessageCheck, decode_message};
 pub(crate) use self::interned::{Interned, Supplier};
 #[cfg(feature = "entities")]
-pub(crate) use self::state::{State, decode_state, encode_state};
+pub(crate) use self::state::{State, check_encoded, decode_state, encode_state};
 pub(crate) use crate::codec::format::{Conversion, Descriptor, KeptFields, LocalTypes, Usage};
 use crate::codec::{CodecRegistry, DecodeError, RemoteMessage, decode_reply, stored_format};
 
@@ -121,7 +121,25 @@ pub(crate) fn decode_for<M: RemoteMessage>(
     format: &str,
     bytes: &[u8],
 ) -> Result<Decoded<M>, DecodeError> {
-    let conversion = plan::<M>(usage, registry, format)?;
+    let decoded = decode_unchecked(usage, registry, format, bytes)?;
+    if let Some(check) = dropped::pending_check::<M>(usage, registry, format) {
+        check.apply(bytes)?;
+    }
+    Ok(decoded)
+}
+
+/// Like [`decode_for`], but does not check the fields of a codec with names.
+fn decode_unchecked<M: RemoteMessage>(
+    usage: Usage,
+    registry: &CodecRegistry,
+    format: &str,
+    bytes: &[u8],
+) -> Result<Decoded<M>, DecodeError> {
+    let conversion = if is_own::<M>(format) {
+        None
+    } else {
+        LocalTypes { registry, own: &[descriptor::<M>()] }.plan_layouts(format, usage)?
+    };
     let converted = conversion.map(|conversion| conversion.apply(bytes)).transpose()?;
     let wire_name = wire_name(format);
     let bytes = converted.as_ref().map_or(bytes, |converted| &converted.bytes);
@@ -149,6 +167,12 @@ pub(crate) fn descriptor<M: RemoteMessage>() -> Descriptor {
     const { Descriptor::of::<M>() }
 }
 
+/// Fails if a later build could misread a stored `M` without an error.
+#[cfg(any(feature = "entities", feature = "store"))]
+pub(crate) fn check_storable<M: RemoteMessage>() -> Result<(), crate::codec::CodecError> {
+    const { Descriptor::of::<M>() }.check_storable()
+}
+
 /// Returns stored bytes as the registry's types would encode them, for a reader without Rust types.
 #[cfg(feature = "entities")]
 pub(crate) fn to_local<'a>(
@@ -157,7 +181,7 @@ pub(crate) fn to_local<'a>(
     format: &str,
     bytes: &'a [u8],
 ) -> Result<Cow<'a, [u8]>, DecodeError> {
-    convert(LocalTypes::registered(registry).plan(format, usage)?.as_ref(), bytes)
+    convert(LocalTypes::registered(registry).plan_layouts(format, usage)?.as_ref(), bytes)
 }
 
 /// Applies a conversion, if there is one.

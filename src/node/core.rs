@@ -1,7 +1,6 @@
 //! Shared node state: `Core` holds the state that all tasks of a node share.
 
 use std::hash::{BuildHasher, RandomState};
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -120,7 +119,8 @@ impl Core {
         loopback.outbox.set_registry(&parts.registry);
         let observers = Arc::new(Observers::new(address, &parts.settings.observe));
         let directory = parts.directory;
-        let registry = parts.registry.with_options(read_options(&parts.settings, &observers));
+        let ignore = parts.settings.entity.ignore.clone();
+        let registry = parts.registry.with_options(ReadOptions { ignore });
         Arc::new(Self {
             losses: Losses::new(&observers, directory.services()),
             observers,
@@ -417,14 +417,3 @@ impl std::fmt::Debug for Core {
 /// The node-wide limit on waiting messages, as a multiple of the per-peer limit
 /// `inbound.max_held_bytes`. Above the limit, only members may add messages.
 const NODE_BACKLOG_FACTOR: u64 = 8;
-
-/// Returns the options of a node's codec registry, which may outlive the node.
-fn read_options(settings: &Settings, observers: &Arc<Observers>) -> ReadOptions {
-    let observers = AssertUnwindSafe(Arc::downgrade(observers));
-    let on_guess = move |manifest: &str, guess: &str| {
-        if let Some(observers) = observers.upgrade() {
-            observers.diagnostics.report_guess(manifest, guess);
-        }
-    };
-    ReadOptions { ignore: settings.entity.ignore.clone(), on_guess: Box::new(on_guess) }
-}

@@ -7,10 +7,9 @@ use serde::{Deserialize, Serialize};
 use tellwire::Node;
 use tellwire::Store;
 use tellwire::codec::{self, RemoteMessage};
-use tellwire::diagnostic::Code;
 use tellwire::node::Context;
 
-use crate::fixtures::{Backend, WAIT, eventually, problem, single_node};
+use crate::fixtures::{Backend, WAIT, eventually, single_node};
 use crate::formats::unpack;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,7 +71,6 @@ async fn json_type_in_a_stored_option_survives_reordered_and_added_fields() {
     let (codec, _) = state.wire_name().split_once(':').unwrap();
     let later: Option<Swapped> = codec::decode_stored(codec, state.bytes()).unwrap();
     assert_eq!(later, Some(Swapped { limit: 50_000, owner: String::new(), balance: 12 }));
-    assert_eq!(problem(&node, Code::MessageUnguarded).await, None);
 }
 
 #[test]
@@ -93,54 +91,6 @@ fn part_keeps_its_codec_beside_a_part_with_another_codec() {
             drop(codec::decode_stored::<Sent>(name, &altered));
         }
     }
-}
-
-#[tokio::test]
-async fn storing_a_positional_type_without_a_layout_or_a_schema_hash_is_reported() {
-    #[derive(Clone, Serialize, Deserialize)]
-    struct Pair(u64, u64);
-
-    impl RemoteMessage for Pair {
-        const MANIFEST: &'static str = "bank.v1.Pair";
-        type Codec = tellwire_postcard::Postcard;
-    }
-
-    let (node, store) = (single_node().await, Store::in_memory());
-    node.journal::<Option<Positional>>("described", &store).unwrap();
-    assert_eq!(problem(&node, Code::MessageUnguarded).await, None);
-    let ignore = async |_: &mut Pair, _: u64, _: &mut Context| {};
-    node.entities_with("pairs", Pair(0, 0), ignore).persist_in(&store).start().unwrap();
-    let problem = problem(&node, Code::MessageUnguarded).await.unwrap();
-    assert!(problem.subject.name.contains("bank.v1.Pair"), "{problem}");
-}
-
-#[tokio::test]
-async fn storing_a_derived_type_with_an_incomplete_layout_is_reported() {
-    /// A type that accepts none of the tracer's samples.
-    #[derive(Serialize, Deserialize)]
-    #[serde(try_from = "String")]
-    struct Sku(String);
-
-    impl TryFrom<String> for Sku {
-        type Error = &'static str;
-
-        fn try_from(text: String) -> Result<Self, Self::Error> {
-            if text.starts_with("sku-") { Ok(Self(text)) } else { Err("the prefix is missing") }
-        }
-    }
-
-    #[derive(Serialize, Deserialize, tellwire::RemoteMessage)]
-    #[remote(manifest = "bank.v1.Nested")]
-    struct Nested(Vec<(Positional, Sku)>);
-    #[derive(Serialize, Deserialize, tellwire::RemoteMessage)]
-    #[remote(manifest = "bank.v1.Opaque")]
-    struct Opaque(Vec<(Sku, Positional)>);
-
-    let (node, store) = (single_node().await, Store::in_memory());
-    node.journal::<Option<Nested>>("guarded", &store).unwrap();
-    assert_eq!(problem(&node, Code::MessageUnguarded).await, None);
-    node.journal::<Option<Opaque>>("unguarded", &store).unwrap();
-    assert!(problem(&node, Code::MessageUnguarded).await.is_some());
 }
 
 /// The files were written by commit 650af15, which encoded all composites with bincode.
@@ -167,7 +117,8 @@ async fn golden_composites_open_whole() {
         }
 
         let history = node.journal::<Vec<Account>>("history", &store).unwrap();
-        let mut last = history.fold(None::<Account>, |_, _| panic!("the snapshot is not used"));
+        let last = history.fold("last", None::<Account>, |_, _| panic!("the snapshot is not used"));
+        let mut last = last.adopt("bincode:tellwire.v1.made.618a38de7a26b202");
         assert_eq!(*last.state().await.unwrap(), Some(ADA));
         history.append(&vec![ADA, ADA]).await.unwrap();
         let mut records = history.records(1);

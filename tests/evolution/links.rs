@@ -5,13 +5,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tellwire::Node;
-use tellwire::admin::Admin;
 use tellwire::codec::schema::{Change, SchemaTable};
 use tellwire::codec::{Bincode, CodecEntry, CodecRegistry, RemoteMessage};
-use tellwire::diagnostic::Code;
 use tellwire::event::Reason;
 use tellwire::node::{
-    AskError, Context, DeliverError, InboundTell, Observed, Peers, RemoteMessageSink, TellError,
+    AskError, Context, DeliverError, InboundTell, Observed, RemoteMessageSink, TellError,
 };
 use tellwire::testkit::Network;
 use tellwire::wire::DICTIONARY_ENTRIES;
@@ -371,8 +369,8 @@ async fn old_gateway_preserves_fields_of_messages_and_replies() {
     let old_handler = async |_: &mut String, _: old::Order, cx: &mut Context| {
         drop(cx.reply(&Vec::<old::Order>::new()));
     };
-    owner.entities_with("order", String::new(), new_handler).start().unwrap();
-    gateway.entities_with("order", String::new(), old_handler).start().unwrap();
+    owner.entities_with("order", String::new(), new_handler).in_memory().start().unwrap();
+    gateway.entities_with("order", String::new(), old_handler).in_memory().start().unwrap();
     sleep(WAIT).await;
 
     let mut forwarded = 0;
@@ -431,14 +429,24 @@ async fn hand_over(max_message: usize, first_status: extended::Status) -> usize 
         *order = new;
         cx.reply(&())
     };
-    nodes[0].entities_with("order", extended::Order::default(), set).shards(16).start().unwrap();
+    nodes[0]
+        .entities_with("order", extended::Order::default(), set)
+        .in_memory()
+        .shards(16)
+        .start()
+        .unwrap();
     for key in 0..ENTITIES {
         let status = if key == 0 { first_status.clone() } else { extended::Status::Paid };
         let order = extended::Order { status, ..extended("gift") };
         nodes[0].entity("order", &key.to_string()).ask::<_, ()>(&order, WAIT).await.unwrap();
     }
     let get = async |order: &mut old::Order, (): (), cx: &mut Context| cx.reply(&(*order == OLD));
-    nodes[1].entities_with("order", old::Order::default(), get).shards(16).start().unwrap();
+    nodes[1]
+        .entities_with("order", old::Order::default(), get)
+        .in_memory()
+        .shards(16)
+        .start()
+        .unwrap();
     sleep(WAIT).await;
     nodes[0].shutdown(WAIT).await;
     let mut kept = 0;
@@ -535,7 +543,7 @@ struct Oversized(Long9<Long9<Long3<u8>>>);
 tellwire::remote_messages! {
     table LONG, codec = Bincode;
     "links.v1.Filler" => Listed,
-    "links.v1.Oversized" => Oversized,
+    "links.v1.Oversized" => Oversized { by_position },
 }
 
 /// Announces more than 1 MiB of formats on a link.
@@ -587,15 +595,12 @@ async fn gateway_past_its_limit_refuses_instead_of_dropping_fields() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn type_with_an_oversized_layout_is_sent_and_reported() {
-    let network = Network::builder(2).each(|_, builder| builder.codecs(LONG).admin(Peers::Any));
+async fn type_with_an_oversized_layout_is_sent_by_position() {
+    let network = Network::builder(2).each(|_, builder| builder.codecs(LONG));
     let network = network.start().await.unwrap();
     let nodes = network.nodes();
     let mut received = collect::<Oversized>(&nodes[1], "/user/long");
     let actor = nodes[0].resolve(nodes[1].path("/user/long").unwrap()).unwrap();
     actor.tell(&Oversized::default()).unwrap();
     received.recv().await.unwrap();
-    let admin = Admin::new(&nodes[1], &nodes[0].address()).unwrap();
-    let diagnostics = admin.diagnostics().await.unwrap();
-    assert_eq!(diagnostics.iter().filter(|it| it.code == Code::MessageUnguarded).count(), 1);
 }

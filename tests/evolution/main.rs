@@ -4,6 +4,7 @@
 //! Several builds register the same manifests, so every node of this binary lists its tables.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
+mod incomplete;
 mod links;
 mod simulation;
 mod stores;

@@ -10,7 +10,6 @@ use syn::spanned::Spanned;
 use syn::{DeriveInput, Error, Expr, Ident, LitInt, LitStr, Result, Token, Type, parenthesized};
 
 use crate::manifest::validation_error;
-use crate::nested::has_nested_types;
 use crate::schema_hash;
 
 /// Expands the derive, or returns an error with the span of the invalid input.
@@ -18,13 +17,9 @@ pub(crate) fn remote_message(input: &DeriveInput) -> Result<TokenStream> {
     if let Some(parameter) = input.generics.params.first() {
         return Err(Error::new(parameter.span(), GENERIC_TYPE));
     }
-    let Keys { manifest, codecs, into, schema, evolve, ignored, earlier, older } =
+    let Keys { manifest, codecs, into, schema, evolve, ignored, earlier, by_position, older } =
         Keys::parse(input)?;
     let manifest = manifest.ok_or_else(|| Error::new(input.ident.span(), NO_MANIFEST))?;
-    let is_unguarded = codecs.is_none() && schema.is_none() && has_nested_types(input);
-    let marker = is_unguarded.then_some(quote! {
-        ::tellwire::__private::inventory::submit! { ::tellwire::__private::PartlyHashed(#manifest) }
-    });
     let codecs = codecs.map_or(quote!(::tellwire::codec::Bincode), ToTokens::into_token_stream);
     let schema = match schema.unwrap_or_else(|| Schema::Hash(computed_hash(input))) {
         Schema::None => None,
@@ -33,6 +28,8 @@ pub(crate) fn remote_message(input: &DeriveInput) -> Result<TokenStream> {
     let evolve = evolve.map(|()| quote!(evolve,));
     let ignore = (!ignored.is_empty()).then(|| quote!(ignore(#(#ignored),*),));
     let earlier = earlier.map(|format| quote!(earlier = #format,));
+    let by_position = by_position.map(|()| quote!(by_position,));
+    let options = quote!(#schema #evolve #ignore #earlier #by_position);
     let into = into.into_iter();
     let message = &input.ident;
     let older = older.iter().map(|(manifest, old)| quote!(until understood #manifest => #old));
@@ -40,10 +37,9 @@ pub(crate) fn remote_message(input: &DeriveInput) -> Result<TokenStream> {
     // constant keeps the table out of the caller's scope.
     Ok(quote! {
         const _: () = {
-            #marker
             ::tellwire::remote_messages! {
                 table MESSAGE, codecs = [#codecs];
-                #manifest => #message #(as #into)* { #schema #evolve #ignore #earlier #(#older),* },
+                #manifest => #message #(as #into)* { #options #(#older),* },
             }
         };
     })
@@ -59,6 +55,7 @@ struct Keys {
     evolve: Option<()>,
     ignored: Vec<LitStr>,
     earlier: Option<Expr>,
+    by_position: Option<()>,
     older: Vec<(LitStr, Type)>,
 }
 
@@ -95,6 +92,7 @@ impl Keys {
                 Ok(())
             }
             "earlier" => set(&mut self.earlier, key.value()?.parse()?, key),
+            "by_position" => set(&mut self.by_position, (), key),
             "until_understood" => {
                 self.older.push(older_version(key)?);
                 Ok(())
@@ -169,4 +167,4 @@ const INVALID_SCHEMA: &str = "expected a hash, as in `schema = 0x1f3a`, or `sche
 const INVALID_IGNORE: &str = "expected the paths of fields, as in `ignore(\"lines.discount\")`";
 
 const UNKNOWN_KEY: &str = "unknown key; expected `manifest`, `codec`, `codecs(…)`, `into`, \
-     `schema`, `evolve`, `ignore(…)`, `earlier` or `until_understood(\"…\" => …)`";
+     `schema`, `evolve`, `ignore(…)`, `earlier`, `by_position` or `until_understood(\"…\" => …)`";

@@ -162,7 +162,7 @@ impl<M: 'static> Encoding<M> {
         check: Check,
     ) -> Result<(), CodecError> {
         let Some(checked) = self.checked else { return self.encode(message, out) };
-        self.guarded(out, |out| checked(message, out, self.descriptor.traced(), check))
+        self.guarded(out, |out| checked(message, out, self.descriptor.layout_to_write()?, check))
     }
 
     #[inline(always)]
@@ -232,7 +232,7 @@ impl<M: RemoteMessage> Encoding<M> {
 fn needs_no_check(descriptor: &Descriptor) -> bool {
     // Without frames, a composite writes even those parts in bincode that prefer another codec.
     let is_described = |part: &Descriptor| [FRAMED, part.codec].contains(&descriptor.codec);
-    descriptor.traced().is_none_or(Traced::passes_samples)
+    descriptor.layout_to_write().is_ok_and(|traced| traced.is_none_or(Traced::passes_samples))
         && descriptor.part_descriptors().iter().all(|it| is_described(it) && needs_no_check(it))
 }
 

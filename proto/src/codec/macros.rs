@@ -71,6 +71,7 @@ use super::CodecEntry;
 /// | `evolve` | Lets the type change in place: builds match fields and variants by name, and do not compare schema hashes. |
 /// | `ignore("coupon", "lines.discount")` | Discards these fields, which the type no longer has. Implies `evolve`. |
 /// | `earlier = "…"` | Gives the [format](crate::codec::stored_format) of values that were stored without a layout. A schema hash in it also declares that the parts which cannot be traced are unchanged since that hash. |
+/// | `by_position` | Accepts a bincode type with an incomplete layout, or a stored Postcard type without a schema hash. A change of such a type can be misread. |
 /// | `until understood "shop.v1.AddItem" => AddItemV1` | Sends the given older version to each peer that is not known to accept this version. |
 ///
 /// # Versions
@@ -193,6 +194,12 @@ macro_rules! __remote_message {
         }
     };
     ($output:ident $codecs:tt [$($schema:tt)*] $older:tt
+        { by_position $(, $($rest:tt)*)? } $line:tt) => {
+        $crate::__remote_message! {
+            $output $codecs [$($schema)* .by_position()] $older { $($($rest)*)? } $line
+        }
+    };
+    ($output:ident $codecs:tt [$($schema:tt)*] $older:tt
         { ignore($($path:expr),* $(,)?) $(, $($rest:tt)*)? } $line:tt) => {
         $crate::__remote_message! {
             $output $codecs [$($schema)* .ignore(&[$($path),*])] $older { $($($rest)*)? } $line
@@ -213,7 +220,7 @@ macro_rules! __remote_message {
     (items $codecs:tt $schema:tt $older:tt { $($unknown:tt)+ } $line:tt) => {
         ::core::compile_error!(
             "the options of a message are `codec = …`, `codecs = […]`, `schema = …`, `evolve`, \
-             `ignore(…)`, `earlier = …` and `until understood \"…\" => …`"
+             `ignore(…)`, `earlier = …`, `by_position` and `until understood \"…\" => …`"
         );
     };
     (entries $codecs:tt $schema:tt $older:tt { $($unknown:tt)+ } $line:tt) => {
@@ -329,12 +336,6 @@ pub mod private {
     pub use super::{Linked, Said, Upgrade, Wordless, concat, count, ranked};
     pub use crate::codec::format::Evolution;
     pub use crate::codec::grammar::assert_manifest;
-
-    /// The manifest of a derived type whose default hash does not cover its nested types.
-    #[derive(Debug)]
-    pub struct PartlyHashed(pub &'static str);
-
-    inventory::collect!(PartlyHashed);
 }
 
 /// The link-time registration of a table.

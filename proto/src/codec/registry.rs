@@ -246,10 +246,17 @@ impl CodecRegistry {
         entries.flatten().filter(move |(listed, _)| *listed == manifest).map(|(_, path)| path)
     }
 
-    pub(super) fn report_guess(&self, manifest: &str, guess: &str) {
-        if let Some(options) = &self.options {
-            (options.on_guess)(manifest, guess);
-        }
+    /// Traces the layout of each bincode type, as a node does when it starts.
+    ///
+    /// # Errors
+    /// Returns `RegistryError::IncompleteLayout` for the first type that has an incomplete layout
+    /// and does not declare `by_position`.
+    #[doc(hidden)]
+    pub fn check_layouts(&self) -> Result<(), RegistryError> {
+        self.iter().try_for_each(|entry| match entry.descriptor().gap() {
+            Some(gap) => Err(RegistryError::IncompleteLayout { entry, why: gap.to_string() }),
+            None => Ok(()),
+        })
     }
 
     fn collect(
@@ -303,6 +310,15 @@ pub enum RegistryError {
     Missing {
         /// The missing entries, in the order of the table.
         entries: Vec<&'static CodecEntry>,
+    },
+    /// A part of a bincode type cannot be traced, so another build would misread a change of that
+    /// part. Change the type or its codec, or declare `by_position`.
+    #[error("`{}` of {} has an incomplete layout: {why}", entry.wire_name(), entry.origin())]
+    IncompleteLayout {
+        /// The entry of the type.
+        entry: &'static CodecEntry,
+        /// The part and the remedy.
+        why: String,
     },
     /// The caller passed a string that is not a valid wire name.
     #[error(

@@ -10,7 +10,7 @@ use crate::codec::{ANY_REPLY, CodecRegistry, RegistryError};
 use crate::lease::{NodeLease, check_backend};
 use crate::node::Node;
 use crate::node::builder::cluster_plan::Prepared;
-use crate::node::builder::listen_plan::Bound;
+use crate::node::builder::listen_plan::{Bound, FreePort};
 use crate::node::cluster::seeds::SeedRules;
 use crate::node::core::{Core, CoreParts};
 use crate::node::hooks::{self, ServicePlan};
@@ -66,6 +66,7 @@ impl NodeBuilder {
             self.reply_formats.iter().map(|format| (format!("{format}:{ANY_REPLY}"), None));
         let registry = self.registry.build(&builtin, &self.required)?.with_names(replies)?;
         let is_client = self.listen_plan.is_client;
+        let has_fixed_port = self.listen_plan.has_fixed_port(&self.system);
         let Bound { address, listeners, transports, plaintext } =
             self.listen_plan.bind(&self.system, &self.entropy).await?;
         let max_message = u32::try_from(self.settings.inbound.max_message).unwrap_or(u32::MAX);
@@ -104,6 +105,9 @@ impl NodeBuilder {
         #[cfg(feature = "simulation")]
         let tasks = tasks.in_process(self.process);
         let core = Core::new(parts, tasks);
+        if !has_fixed_port {
+            core.slots.insert(Arc::new(FreePort));
+        }
         if let Some(seeds) = client_seeds {
             core.slots.insert(Arc::new(seeds));
         }
@@ -115,7 +119,7 @@ impl NodeBuilder {
 
 impl RegistryChoice {
     /// Builds the registry, adds the node's `builtin` tables, and checks that every entry of the
-    /// `required` tables is present.
+    /// `required` tables is present, and that every bincode type has a complete layout.
     fn build(
         self,
         builtin: &[CodecTable],
@@ -128,6 +132,7 @@ impl RegistryChoice {
         };
         let registry = chosen?.with_tables(builtin)?;
         required.iter().try_for_each(|table| registry.require(table))?;
+        registry.check_layouts()?;
         Ok(registry)
     }
 }

@@ -3,11 +3,9 @@
 //! Problems that follow from current state, such as an unreachable member, are not stored here.
 //! They are computed on request, and have the same type.
 
-mod guesses;
 mod handshake;
 mod overload;
 mod registry;
-mod unguarded;
 mod unreadable;
 
 pub(crate) use self::handshake::{Caller, HandshakeFailure};
@@ -15,5 +13,4 @@ pub(crate) use self::overload::OverloadReports;
 #[cfg(feature = "admin")]
 pub(crate) use self::registry::MAX_PER_ORIGIN;
 pub(crate) use self::registry::Registry;
-#[cfg(any(feature = "entities", feature = "store"))]
 pub(crate) use self::unreadable::check_round_trip;

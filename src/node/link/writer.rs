@@ -92,11 +92,7 @@ impl<'a> Writer<'a> {
                 // reading.
                 return End::Closed;
             }
-            let defined = self.defined;
             self.fill_batch();
-            if self.defined != defined {
-                self.check_new_types();
-            }
             if self.batch.is_empty() {
                 if !self.wait_for_work(closed.as_mut()).await {
                     return End::Closed;
@@ -127,14 +123,6 @@ impl<'a> Writer<'a> {
                 peer.write_due_control(&mut batch.control, is_empty);
             }
             peer.record_ask_positions(batch.asks.drain(..));
-        }
-    }
-
-    /// Reports the types without a layout among those that the link has just defined.
-    #[cold]
-    fn check_new_types(&self) {
-        for local in self.context.peer.outbox.take_untraceable() {
-            self.context.core.diagnostics().report_untraceable(&local);
         }
     }
 

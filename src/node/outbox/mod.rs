@@ -54,7 +54,7 @@ use crate::association::LinkId;
 use crate::association::control::{ControlPdu, Grant, Standing};
 use crate::codec::CodecRegistry;
 use crate::event::Reason;
-use crate::format::{Descriptor, Interned};
+use crate::format::Interned;
 use crate::node::outbox::acks::{LaneCounts, LossAccounting, Position};
 use crate::node::schedule::cork::Cork;
 use crate::settings::OutboxSettings;
@@ -242,11 +242,6 @@ impl Outbox {
     /// if there is no room to announce the format.
     pub(crate) fn name_of(&self, format: &'static Interned) -> Option<WireName> {
         Some(format.into()).filter(|name| self.inner.lock().names.describes(*name))
-    }
-
-    /// Returns the types that were first offered since the last call, and whose tracing has failed.
-    pub(crate) fn take_untraceable(&self) -> Vec<Descriptor> {
-        std::mem::take(&mut self.inner.lock().names.untraceable)
     }
 
     /// Returns the format that belongs to a wire name in a written header.

@@ -50,8 +50,6 @@ pub(super) struct NameTable {
     pub(super) registry: Option<CodecRegistry>,
     /// The names by type and encoding, or `None` if the format has found no room.
     manifests: HashMap<(TypeId, u16), Option<Name>, BuildHasherDefault<IdHasher>>,
-    /// The named types whose tracing has failed, until a link reports them.
-    pub(super) untraceable: Vec<Descriptor>,
     /// A cache of the most recent lookup in `manifests`, because consecutive messages often have
     /// the same type.
     last: Option<((TypeId, u16), TextId)>,
@@ -159,7 +157,7 @@ impl NameTable {
     }
 
     fn name(&mut self, name: WireName) -> Option<Name> {
-        let Self { definitions, descriptions, registry, manifests, untraceable, .. } = self;
+        let Self { definitions, descriptions, registry, manifests, .. } = self;
         *manifests.entry((name.type_id, name.form)).or_insert_with(|| {
             let is_foreign = name.type_id == TypeId::of::<Interned>();
             if let Some(interned) = is_foreign.then(|| Interned::get(name.form)).flatten() {
@@ -171,8 +169,6 @@ impl NameTable {
             let Descriptor { codec, manifest, .. } = name.descriptor;
             let registered = registry.and_then(|registry| registry.find_parts(codec, manifest));
             let descriptor = registered.map_or(name.descriptor, CodecEntry::descriptor);
-            let types = [*descriptor].into_iter().chain(descriptor.part_descriptors());
-            untraceable.extend(types.filter(Descriptor::is_untraceable));
             descriptions.add_own(definitions, &descriptor.format())
         })
     }

@@ -1,7 +1,6 @@
 //! Representative changes, for each kind of stored data that is not written back.
 
 use serde_json::Value;
-use tellwire::diagnostic::Code;
 use tellwire::entity::Query;
 use tellwire::node::{Context, Peers};
 use tellwire::{Node, Store};
@@ -10,8 +9,9 @@ use tokio::sync::mpsc;
 use super::builds::{
     AddedField, AddedNestedField, Base, Build, InsertedVariant, ReplacedDiscount, order, order_with,
 };
-use super::fixtures::{WAIT, eventually, problem};
+use super::fixtures::{WAIT, eventually};
 use super::host::{Command, Host, KEY, KIND, Read, assert_refused, cluster, node, run, stored};
+use super::named_codecs::{Plain, Renamed as RenamedInJson};
 
 /// Defines a test for each function that writes an order with `W`, and reads it with `R`.
 macro_rules! tests {
@@ -26,27 +26,10 @@ macro_rules! tests {
             assert_eq!($read::<AddedNestedField, Base>(nested).await, Ok(order()));
             let held = order_with("line.status", "Held");
             assert_refused($read::<InsertedVariant, Base>(held).await, "line.status");
+            assert_refused($read::<Plain, RenamedInJson>(order()).await, "`note`");
+            assert_refused($read::<Base, ReplacedDiscount>(order()).await, "line.discount");
         }
     )*};
-}
-
-#[tokio::test(start_paused = true)]
-async fn replaced_field_of_a_record_is_guessed_and_reported() {
-    let store = Store::in_memory();
-    let old = node::<Base>().await;
-    old.journal::<Base>("orders", &store)
-        .unwrap()
-        .append(&Base::from_json(&order()))
-        .await
-        .unwrap();
-    old.shutdown(WAIT).await;
-    drop(old);
-    let new = node::<ReplacedDiscount>().await;
-    assert!(problem(&new, Code::MessageGuessed).await.is_none());
-    let record = first_record::<ReplacedDiscount>(&new, &store).await.unwrap();
-    assert_eq!(record["line"]["tax"], 3);
-    let detail = problem(&new, Code::MessageGuessed).await.unwrap().detail.unwrap();
-    assert!(detail.contains("`discount`") && detail.contains("`tax`"), "{detail}");
 }
 
 tests! {
@@ -99,7 +82,7 @@ async fn synced_record<W: Build, R: Build>(order: Value) -> Read {
     let [writer, reader] = network.nodes().try_into().unwrap();
     let source = writer.journal("orders", &Store::in_memory()).unwrap();
     source.append(&W::from_json(&order)).await.unwrap();
-    source.open_to(Peers::Any);
+    source.open_to(Peers::Any).unwrap();
     let store = Store::in_memory();
     reader.journal::<R>("orders", &store).unwrap().sync(&writer.address()).await.unwrap();
     first_record::<R>(&reader, &store).await

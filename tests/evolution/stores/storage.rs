@@ -24,7 +24,7 @@ use super::host::{Command, Host, KEY, KIND, cluster, node, run, verify};
 
 const GOLDEN_FILE: &str = "tests/golden/store-5-layouts.lz4";
 
-build!(Guessing, guessing, Bincode, { schema = 1 },
+build!(Rebated, rebated, Bincode, { schema = 1 },
     { id: u32, note: String, line: Line },
     { count: u32, rebate: u32, status: Status },
     { Open, Paid, Refunded });
@@ -137,14 +137,15 @@ async fn update_without_a_change_leaves_the_state_of_an_earlier_release_alone() 
 }
 
 #[tokio::test]
-async fn verify_lists_guesses_with_and_without_rust_types() {
+async fn verify_reports_a_replaced_field_of_a_reminder_with_and_without_rust_types() {
     let store = Store::in_memory();
     run::<Base>(&store, Command::Remind(order().to_string())).await.unwrap();
-    let registry = CodecRegistry::from_tables(&[Guessing::table()]).unwrap();
+    let registry = CodecRegistry::from_tables(&[Rebated::table()]).unwrap();
     let untyped = store.verify_with(KIND, |_, _, _| Verdict::Decoded).registry(registry);
-    for report in [verify::<Guessing>(&store).await, untyped.await.unwrap()] {
-        let report = report.to_string();
-        assert!(report.lines().any(|it| it.contains("guess") && it.contains("rebate")), "{report}");
+    for report in [verify::<Rebated>(&store).await, untyped.await.unwrap()] {
+        let is_named = |cause: &str| cause.contains("line.discount");
+        let mut causes = report.failures.iter().filter_map(|failure| failure.cause.as_deref());
+        assert!(causes.any(is_named), "{report}");
     }
 }
 
@@ -195,8 +196,8 @@ async fn sync_and_read<W: Build>(backend: &Backend, is_pushed: bool) {
     let source = writer.journal("orders", &Store::in_memory()).unwrap();
     source.append(&W::from_json(&order())).await.unwrap();
     let copy = reader.journal::<Base>("orders", &backend.open().await).unwrap();
-    source.open_to(Peers::Any);
-    copy.open_to(Peers::Any);
+    source.open_to(Peers::Any).unwrap();
+    copy.open_to(Peers::Any).unwrap();
     let sync =
         if is_pushed { source.sync(&reader.address()) } else { copy.sync(&writer.address()) };
     sync.await.unwrap();

@@ -73,7 +73,7 @@ macro_rules! build {
         static $build: Build = {
             tellwire::remote_messages! {
                 table TABLE, codec = Bincode;
-                "generated.v1.Value" => $name { $($options)* },
+                "generated.v1.Value" => $name { by_position, $($options)* },
             }
             Build {
                 name: stringify!($name),

@@ -139,11 +139,13 @@ impl<M: Message> Host for Typed<M> {
 
     fn start_keepers(&self, node: &Node, store: Option<&Store>) -> Entities {
         let address = node.address().to_string();
-        let mut kind = node.entities_with(store.map_or(RECEIVERS, |_| KEEPERS), address, keep::<M>);
+        let mut kind = node
+            .entities_with(store.map_or(RECEIVERS, |_| KEEPERS), address, keep::<M>)
+            .in_memory();
         if let Some(store) = store {
             kind = kind.persist_in(store).collection(rows::<M>()).max_attempts(1);
         }
-        kind.accept::<M>().shards(SHARDS).rollback_on_error().start().unwrap()
+        kind.accept::<M>().shards(SHARDS).start().unwrap()
     }
 
     fn start_states(&self, node: &Node, store: &Store) -> Entities {

@@ -45,7 +45,7 @@ async fn tell(judge: &mut Judge, sender: &Node, receiver: &Node) {
             Ok(()) => outcomes.next(&path).await,
             Err(error) => Outcome::NotWritten(error.to_string()),
         };
-        judge.check(Path::Tell, index, &outcome, &[receiver]).await;
+        judge.check(Path::Tell, index, &outcome);
     }
 }
 
@@ -58,7 +58,7 @@ async fn reply(judge: &mut Judge, sender: &Node, receiver: &Node) {
     for (index, _) in judge.values() {
         let reply = reader.host.ask(&source, index).await;
         let outcome = outcomes.take(PATH).unwrap_or(reply);
-        judge.check(Path::Reply, index, &outcome, &[receiver]).await;
+        judge.check(Path::Reply, index, &outcome);
     }
 }
 
@@ -70,14 +70,13 @@ async fn share(judge: &mut Judge, sender: &Node, receiver: &Node) {
             Ok(()) => Outcome::Lost,
             Err(error) => Outcome::NotWritten(error.to_string()),
         };
-        judge.note_written(sender).await;
         for _ in 0..ATTEMPTS {
             if matches!(outcome, Outcome::Lost) {
                 sleep(PAUSE).await;
                 outcome = reader.host.shared(receiver, &key);
             }
         }
-        judge.check(Path::SharedState, index, &outcome, &[receiver]).await;
+        judge.check(Path::SharedState, index, &outcome);
     }
 }
 
@@ -96,7 +95,7 @@ async fn forward(judge: &mut Judge, [sender, gateway, owner]: &[Node; 3]) {
             Ok(()) => outcomes.next("").await,
             Err(error) => Outcome::NotWritten(error.to_string()),
         };
-        judge.check(Path::Gateway, index, &outcome, &[gateway, owner]).await;
+        judge.check(Path::Gateway, index, &outcome);
         // The gateway repeats the dead letter of the owner.
         sleep(PAUSE).await;
         outcomes.clear();

@@ -5,8 +5,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tellwire::Node;
-use tellwire::admin::Admin;
-use tellwire::diagnostic::Code;
 use tellwire::node::Observed;
 use tokio::time::{sleep, timeout};
 
@@ -79,14 +77,4 @@ impl Outcomes {
         };
         timeout(WAIT, next).await.unwrap_or(Outcome::Lost)
     }
-}
-
-/// Returns the text of the nodes' diagnostics with this code.
-pub(crate) async fn diagnostics(nodes: &[&Node], code: Code) -> String {
-    let mut diagnostics = Vec::new();
-    for node in nodes {
-        diagnostics.extend(Admin::new(node, &node.address()).unwrap().diagnostics().await.unwrap());
-    }
-    diagnostics.retain(|diagnostic| diagnostic.code == code);
-    format!("{diagnostics:?}")
 }

@@ -62,7 +62,7 @@ pub(crate) enum Kind {
     /// The reader has no place for the part, or needs a field that the writer lacks.
     Unconvertible,
     /// The names differ, and the positions might suggest a rename.
-    Guessable,
+    Replaced,
     /// Only the reader has the field, which has a default.
     AddedField,
     AddedFieldInContainer,
@@ -191,7 +191,7 @@ pub(crate) mod generated {
         type Error = &'static str;
 
         fn try_from(code: String) -> Result<Self, Self::Error> {
-            ["EUR", "USD"].contains(&&*code).then_some(Self(code)).ok_or("not a currency")
+            ["CHF", "SEK"].contains(&&*code).then_some(Self(code)).ok_or("not a currency")
         }
     }
 

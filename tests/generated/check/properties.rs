@@ -4,13 +4,11 @@
 //! 2. A change that the guide's table allows is never refused.
 //! 3. `verify` and `SchemaTable` predict each refusal.
 
-use tellwire::Node;
 use tellwire::codec::schema::{self, Change, SchemaTable, Scope};
-use tellwire::diagnostic::Code;
 
 use crate::builds::Direction;
 use crate::meaning::Meaning;
-use crate::outcomes::{Outcome, diagnostics};
+use crate::outcomes::Outcome;
 use crate::pairs::{self, Kind, Obstacle, Sample, Side, Value};
 
 /// A way from a writer to a reader.
@@ -39,8 +37,6 @@ pub(crate) struct Judge {
     pub(crate) violations: Vec<String>,
     samples: Vec<Sample>,
     changes: Vec<Change>,
-    /// The writers' reports of the values that they have stored, but cannot decode.
-    unreadable: String,
 }
 
 impl Path {
@@ -63,13 +59,7 @@ impl Judge {
         // A project keeps the earlier table as text.
         let old: SchemaTable = old.with_layouts().to_string().parse().unwrap();
         let changes = [old.changes_to(&new), old.refusals_between(&new)].concat();
-        let unreadable = String::new();
-        Self { direction, is_copy: false, violations: Vec::new(), samples, changes, unreadable }
-    }
-
-    /// Collects the writer's reports after it has accepted a record or a shared value.
-    pub(crate) async fn note_written(&mut self, writer: &Node) {
-        self.unreadable += &diagnostics(&[writer], Code::MessageUnreadable).await;
+        Self { direction, is_copy: false, violations: Vec::new(), samples, changes }
     }
 
     /// Returns the writer's samples with their indexes.
@@ -82,17 +72,10 @@ impl Judge {
         self.direction.hashes_differ() && !self.direction.evolves()
     }
 
-    /// Checks an outcome. `readers` are the nodes that must report a guessed name.
-    pub(crate) async fn check(
-        &mut self,
-        path: Path,
-        index: usize,
-        outcome: &Outcome,
-        readers: &[&Node],
-    ) {
+    pub(crate) fn check(&mut self, path: Path, index: usize, outcome: &Outcome) {
         let sample = &self.samples[index];
         let violation = match outcome {
-            Outcome::Read(read) => self.check_read(path, sample, read, readers).await,
+            Outcome::Read(read) => self.check_read(path, sample, read),
             Outcome::NotWritten(error) => self.check_not_written(sample, error),
             Outcome::Refused(error) => self.check_refusal(path, sample, error),
             Outcome::Lost => Some("lost"),
@@ -115,13 +98,7 @@ impl Judge {
         }
     }
 
-    async fn check_read(
-        &self,
-        path: Path,
-        sample: &Sample,
-        read: &Meaning,
-        readers: &[&Node],
-    ) -> Option<&'static str> {
+    fn check_read(&self, path: Path, sample: &Sample, read: &Meaning) -> Option<&'static str> {
         let evolves = self.direction.evolves();
         // A build that ignores a field deletes it.
         let ignored =
@@ -130,19 +107,13 @@ impl Judge {
         if sample.value.meaning.is_read_as(read, &deleted) {
             return None;
         }
+        // The builds declare `by_position`, because some pairs have an opaque part.
         if has(sample, Kind::ChangedOpaque) && !self.direction.hashes_differ() {
             return None;
         }
         // A build that has merged two variants cannot give the original back.
         if path.is_round_trip() && has(sample, Kind::AbsorbedVariant) {
             return None;
-        }
-        let on_return = of_kind(sample, Kind::AbsorbingVariant).filter(|_| path.is_round_trip());
-        let guessable: Vec<_> = of_kind(sample, Kind::Guessable).chain(on_return).collect();
-        if !evolves && !path.is_written_back() && !guessable.is_empty() {
-            let guesses = diagnostics(readers, Code::MessageGuessed).await;
-            let is_reported = guessable.iter().any(|obstacle| is_named(obstacle, &guesses));
-            return (!is_reported).then_some("guessed without a diagnostic");
         }
         Some("misread")
     }
@@ -161,13 +132,6 @@ impl Judge {
         if self.is_mismatch() {
             let is_predicted = self.changes.iter().any(Change::is_incompatible);
             return (!is_predicted).then_some("not predicted by `SchemaTable`");
-        }
-        // Such a value is stored although its own type cannot decode it, with a diagnostic.
-        let is_for_others = matches!(path, Path::Journal | Path::SharedState);
-        if is_for_others
-            && of_kind(sample, Kind::Miswritten).any(|it| is_named(it, &self.unreadable))
-        {
-            return None;
         }
         // An opaque part can be neither converted nor compared.
         let is_opaque = has(sample, Kind::Opaque) || has(sample, Kind::ChangedOpaque);
@@ -207,7 +171,7 @@ impl Judge {
         let evolves = self.direction.evolves();
         match kind {
             Kind::Miswritten | Kind::Unconvertible => true,
-            Kind::UnknownField | Kind::Guessable => !evolves,
+            Kind::UnknownField | Kind::Replaced => !evolves,
             Kind::UnknownFieldInContainer => !evolves || path.is_written_back(),
             // On the way back, the writer may need the deleted field.
             Kind::IgnoredField => !evolves || path.is_round_trip(),

@@ -34,7 +34,7 @@ pub(crate) async fn check(judge: &mut Judge) {
         } else {
             outcomes.next(&sink(index)).await
         };
-        judge.check(Path::Replay, index, &outcome, &[&node]).await;
+        judge.check(Path::Replay, index, &outcome);
     }
 }
 

@@ -59,11 +59,10 @@ async fn write(judge: &mut Judge, store: &Store) -> Vec<Item> {
                 Ok(()) if path == Path::State && value.meaning == blank => {}
                 Ok(()) => items.push(item),
                 Err(error) => {
-                    judge.check(path, index, &Outcome::NotWritten(error.to_string()), &[]).await
+                    judge.check(path, index, &Outcome::NotWritten(error.to_string()));
                 }
             }
         }
-        judge.note_written(&program.node).await;
     }
     program.stop().await;
     items
@@ -77,7 +76,7 @@ async fn read(judge: &mut Judge, store: &Store, items: &[Item]) -> Vec<Item> {
     let mut rewritten = Vec::new();
     for item in items {
         let outcome = program.read(*item).await;
-        judge.check(item.path, item.index, &outcome, &[&program.node]).await;
+        judge.check(item.path, item.index, &outcome);
         // `verify` skips journals.
         if item.path != Path::Journal {
             let has_failed = failures.iter().any(|failure| failure.key == item.key());
@@ -89,7 +88,7 @@ async fn read(judge: &mut Judge, store: &Store, items: &[Item]) -> Vec<Item> {
     }
     for item in rewritten.iter().filter(|item| item.path == Path::State) {
         if let Err(error) = reader.host.rewrite(&program.states, &item.key()).await {
-            judge.check(item.path, item.index, &Outcome::NotWritten(error.to_string()), &[]).await;
+            judge.check(item.path, item.index, &Outcome::NotWritten(error.to_string()));
         }
     }
     program.stop().await;
@@ -101,7 +100,7 @@ async fn read_back(judge: &mut Judge, store: &Store, items: &[Item]) {
     let program = Program::start(writer, store, due_time() + Duration::from_secs(3_600)).await;
     for item in items {
         let path = if item.path == Path::State { Path::StateAndBack } else { Path::RowAndBack };
-        judge.check(path, item.index, &program.read(*item).await, &[]).await;
+        judge.check(path, item.index, &program.read(*item).await);
     }
     program.stop().await;
 }

@@ -196,7 +196,7 @@ impl<'a> Sampler<'a> {
             };
             self.note(kind, [Some(field), None]);
             for other in &missing {
-                self.note("Guessable", [Some(field), Some(other)]);
+                self.note("Replaced", [Some(field), Some(other)]);
             }
         }
         for field in missing {
@@ -237,7 +237,7 @@ impl<'a> Sampler<'a> {
         let named = reader.members.iter().filter(|other| other.shares_name_with(variant));
         if named.count() != 1 {
             self.note("Unconvertible", [Some(variant), None]);
-            self.note("Guessable", [Some(variant), None]);
+            self.note("Replaced", [Some(variant), None]);
         }
         let is_same =
             |other: &&Member| other.id == variant.id || other.absorbed == Some(variant.id);

@@ -166,7 +166,7 @@ fn blank(of: &Type) -> String {
     };
     match of {
         Type::Unit => String::new(),
-        Type::Currency => "Currency(String::from(\"USD\"))".to_owned(),
+        Type::Currency => "Currency(String::from(\"SEK\"))".to_owned(),
         Type::Cents => "Cents(0)".to_owned(),
         Type::Tuple(first, second) => format!("({}, {})", blank(first), blank(second)),
         Type::Named(definition) if definition.is_enum => {

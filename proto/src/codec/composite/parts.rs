@@ -34,8 +34,9 @@ pub(super) fn write<T: Part>(
     out: &mut Vec<u8>,
     check: Option<Check>,
 ) -> Result<(), CodecFault> {
-    if let Some((check, (write, traced))) = check.and_then(|it| Some((it, checked::<T>(version)?)))
+    if let Some((check, (write, layout))) = check.and_then(|it| Some((it, checked::<T>(version)?)))
     {
+        let traced = layout?;
         for (index, part) in parts.iter().enumerate() {
             write(part, out, traced, check.for_part(index + 1 == parts.len()))?;
         }
@@ -48,16 +49,19 @@ pub(super) fn write<T: Part>(
     parts.iter().try_for_each(|part| write(part, out))
 }
 
+/// The layout with which a part is written, if it has one, or the reason to refuse its type.
+type LayoutToWrite = Result<Option<&'static Traced>, CodecFault>;
+
 /// Returns the checked writer and the layout for a version of a part in bincode.
-fn checked<T: Part>(version: usize) -> Option<(WriteChecked<T>, Option<&'static Traced>)> {
+fn checked<T: Part>(version: usize) -> Option<(WriteChecked<T>, LayoutToWrite)> {
     let mut encodings = T::ENCODINGS.get(version)?.iter();
     if let Some(encoding) = encodings.find(|encoding| encoding.codec() == BINCODE) {
-        return Some((encoding.checked?, encoding.descriptor().traced()));
+        return Some((encoding.checked?, encoding.descriptor().layout_to_write()));
     }
     // A part that has only other codecs is still written in bincode for a composite's fallback.
     if const { cfg!(panic = "unwind") && Codecs::of::<T>().is_framed() } {
         let write: WriteChecked<T> = Bincode::encode_with_check;
-        return (version == 0).then(|| (write, Traceable::of::<T>().trace()));
+        return (version == 0).then(|| (write, Ok(Traceable::of::<T>().trace())));
     }
     None
 }

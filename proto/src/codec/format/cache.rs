@@ -1,9 +1,12 @@
 //! The cache of mappings, which saves parsing and comparing a layout for each value.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
-use crate::codec::layout::{Compared, Layout, Mapping, Rules, Traced};
+use crate::codec::layout::{Layout, Mapping, Rules, Traced};
+
+/// The result of a comparison, which is `None` if the plain decoder reads the writer's values.
+type Compared = Option<Arc<Mapping>>;
 
 /// The writer's layout is not valid.
 pub(super) struct InvalidLayout;

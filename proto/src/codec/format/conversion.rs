@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::words::Written;
-use super::{Descriptor, layout_hash};
+use super::{Descriptor, FieldCheck, layout_hash};
 use crate::codec::bincode::{append, take_number};
 use crate::codec::layout::{Found, Insertions, Layout, Mapping, Policy, Rewritten};
 use crate::codec::shape::Shape;
@@ -18,6 +18,7 @@ pub struct Conversion {
     subject: Descriptor,
     shape: Option<Arc<Shape>>,
     is_framed: bool,
+    fields: Option<FieldCheck>,
 }
 
 /// A value in this program's layouts.
@@ -47,8 +48,6 @@ pub(super) struct Part {
     pub(super) treatment: Treatment,
     /// The writer's layout hash and this program's, if failures count as schema mismatches.
     pub(super) mismatch: Option<(u64, u64)>,
-    /// What the reader assumes without knowing it.
-    pub(super) guess: Option<Arc<str>>,
 }
 
 #[derive(Debug)]
@@ -70,7 +69,17 @@ impl Conversion {
         if let (Treatment::Refused(reason), None) = (&changed.treatment, &shape) {
             return Err(changed.error(CodecFault::Decode((*reason).to_owned())));
         }
-        Ok(Some(Self { subject: changed.local, parts, shape, is_framed }))
+        Ok(Some(Self { subject: changed.local, parts, shape, is_framed, fields: None }))
+    }
+
+    /// Adds a check of the fields to a conversion, or to one that changes nothing.
+    pub(super) fn checking(conversion: Option<Self>, fields: Option<FieldCheck>) -> Option<Self> {
+        let unchanged = || {
+            let subject = fields.as_ref()?.subject()?;
+            Some(Self { parts: Vec::new(), subject, shape: None, is_framed: false, fields: None })
+        };
+        let conversion = conversion.or_else(unchanged)?;
+        Some(Self { fields, ..conversion })
     }
 
     /// Converts a value. Catches panics in the type's code.
@@ -78,6 +87,9 @@ impl Conversion {
     /// # Errors
     /// Returns `DecodeError` with the path of the first field or variant that cannot be converted.
     pub fn apply(&self, bytes: &[u8]) -> Result<Converted, DecodeError> {
+        if let Some(fields) = &self.fields {
+            fields.apply(bytes)?;
+        }
         let mut run = Run { conversion: self, shared: Rewritten::new(bytes.len()), part: None };
         let mut out = Vec::new();
         let plain = Shape::Plain(self.subject.manifest);

@@ -1,6 +1,7 @@
 //! Descriptors: what this program knows about one version and codec of a type, without the type.
 
 use super::words::{Written, without_exact};
+use crate::codec::fields::{Reencode, Reencoder};
 use crate::codec::framed::LINKED;
 use crate::codec::layout::{Traceable, Traced};
 use crate::codec::{AreTaken, Codec, CodecError, CodecFault, Encoding, RemoteMessage};
@@ -20,6 +21,8 @@ pub struct Descriptor {
     /// Whether this is a version to which values are converted before they are sent.
     pub(in crate::codec) is_older: bool,
     traceable: Option<Traceable>,
+    /// The function through which the fields are checked, if the codec writes their names.
+    pub(in crate::codec) reencode: Option<Reencode>,
 }
 
 /// The parts of a composite.
@@ -29,7 +32,7 @@ pub(in crate::codec) struct Parts {
     pub(in crate::codec) list: fn(&mut Vec<Descriptor>),
 }
 
-/// The options `evolve`, `ignore` and `earlier` of a registration.
+/// The options `evolve`, `ignore`, `earlier` and `by_position` of a registration.
 #[derive(Debug, Clone, Copy)]
 pub struct Evolution {
     /// Whether the type may change in place.
@@ -38,6 +41,8 @@ pub struct Evolution {
     pub ignored: &'static [&'static str],
     /// The format of the values that were stored without a layout.
     pub earlier: Option<&'static str>,
+    /// Whether the parts of the type that no layout describes may be read by position.
+    pub is_by_position: bool,
 }
 
 /// Returns the format in which this build stores a type, for the `earlier` option of a later build.
@@ -80,6 +85,7 @@ impl Descriptor {
             parts: None,
             is_older: false,
             traceable: None,
+            reencode: None,
         }
     }
 
@@ -102,7 +108,8 @@ impl Descriptor {
             [b't', b'e', b'l', b'l', b'w', b'i', b'r', b'e', b'.', b'v', ..] => None,
             _ => C::LAYOUT,
         };
-        Self { traceable, ..Self::untyped(C::NAME, manifest) }
+        let reencode = Reencoder::<M, C>::FUNCTION;
+        Self { traceable, reencode, ..Self::untyped(C::NAME, manifest) }
     }
 
     /// Replaces the schema hash.
@@ -114,15 +121,24 @@ impl Descriptor {
     /// Returns the type's layout, which is traced on first use.
     #[must_use]
     pub fn traced(&self) -> Option<&'static Traced> {
-        // The type's code may unwrap the tracer's error, which would end such a program.
-        let is_requested = self.evolution.is_marked || self.evolution.earlier.is_some();
-        self.traceable.filter(|_| cfg!(panic = "unwind") || is_requested)?.trace()
+        self.traceable
+            .filter(|_| cfg!(panic = "unwind") || self.is_traced_despite_aborts())?
+            .trace()
     }
 
-    /// Returns whether tracing the type has failed, for example because its layout is too large.
-    #[must_use]
-    pub fn is_untraceable(&self) -> bool {
-        cfg!(panic = "unwind") && self.traceable.is_some() && self.traced().is_none()
+    /// Returns whether a program that aborts on a panic traces the type. A type whose code unwraps
+    /// the tracer's error would end that program, and needs a way out.
+    pub(super) fn is_traced_despite_aborts(&self) -> bool {
+        self.evolution.is_marked || self.evolution.earlier.is_some() || !self.is_by_position()
+    }
+
+    /// Returns whether the type declares `by_position`. The encoding of an older version knows only
+    /// the type, so the registration of that version counts.
+    pub(super) fn is_by_position(&self) -> bool {
+        let is_declared = |descriptor: &Self| descriptor.evolution.is_by_position;
+        let mut registered = self.is_older.then(|| LINKED.get(self.manifest)).into_iter().flatten();
+        is_declared(self)
+            || registered.any(|entries| entries.iter().any(|entry| is_declared(entry.descriptor())))
     }
 
     /// Returns whether the codec and the manifest allow the type to have a layout.
@@ -218,7 +234,8 @@ impl Descriptor {
 
 impl Evolution {
     /// No declarations.
-    pub const NONE: Self = Self { is_marked: false, ignored: &[], earlier: None };
+    pub const NONE: Self =
+        Self { is_marked: false, ignored: &[], earlier: None, is_by_position: false };
 
     /// Adds `evolve`.
     #[must_use]
@@ -237,6 +254,12 @@ impl Evolution {
     #[must_use]
     pub const fn earlier(self, format: &'static str) -> Self {
         Self { earlier: Some(format), ..self }
+    }
+
+    /// Adds `by_position`.
+    #[must_use]
+    pub const fn by_position(self) -> Self {
+        Self { is_by_position: true, ..self }
     }
 }
 

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | 16 hexadecimal digits, directly after the wire name | The schema hash |
 //! | `~<hash>=<text>` | The layout. A store keeps the text separately. An empty text was too long for its message. |
-//! | `!exact` | The writer asks readers to refuse what they could only guess. |
+//! | `!exact` | The writer asks readers never to match a name by its position. |
 //! | `!evolve` | The writer has declared `evolve`. |
 //! | Another wire name | A part of a composite, to which the following words belong |
 //!
@@ -24,6 +24,7 @@ mod cache;
 mod conversion;
 mod descriptor;
 mod forecast;
+mod gap;
 mod plan;
 #[cfg(test)]
 mod tests;
@@ -41,6 +42,7 @@ pub use self::words::{
     Written, add_layout_texts, fit_format, parse, remove_layout_texts, with_exact, without_exact,
     without_layouts,
 };
+pub use super::fields::FieldCheck;
 #[cfg(feature = "json")]
 pub use super::layout::{JsonForm, JsonMismatch, JsonProblem, UnknownKeys};
 pub use super::layout::{MAX_LAYOUT_BYTES, Traceable, Traced, layout_hash};

@@ -1,12 +1,11 @@
 //! Decides how a value of a given format is read: unchanged, after a conversion, or not at all.
 
-use std::sync::Arc;
-
+use super::FieldCheck;
 use super::cache::{self, Ignored, InvalidLayout};
 use super::conversion::{Conversion, Part, Treatment};
 use super::descriptor::{Descriptor, has_names};
 use super::words::{Written, parse};
-use crate::codec::layout::{Compared, Matching, OpaqueParts, Policy, Rules, Traced, UnknownFields};
+use crate::codec::layout::{Matching, OpaqueParts, Policy, Rules, Traced, UnknownFields};
 use crate::codec::shape::Shape;
 use crate::codec::{CodecRegistry, DecodeError, FRAMED, MADE};
 
@@ -40,7 +39,7 @@ pub enum Usage {
 pub(super) struct Builds {
     /// Whether either build has declared `evolve`.
     pub(super) is_marked: bool,
-    /// Whether the writer has asked readers not to guess.
+    /// Whether the writer has asked readers never to match a name by its position.
     pub(super) is_exact: bool,
     /// `None` unless both builds have a schema hash.
     pub(super) has_same_schema: Option<bool>,
@@ -70,6 +69,20 @@ impl<'a> LocalTypes<'a> {
     /// # Errors
     /// Returns `DecodeError` if no value of the format can be read.
     pub fn plan(&self, format: &str, usage: Usage) -> Result<Option<Conversion>, DecodeError> {
+        let conversion = self.plan_layouts(format, usage)?;
+        let fields = FieldCheck::new(*self, format, usage).and_then(FieldCheck::before_decoding);
+        Ok(Conversion::checking(conversion, fields))
+    }
+
+    /// Like [`plan`](Self::plan), but without a [`FieldCheck`].
+    ///
+    /// # Errors
+    /// Returns `DecodeError` if no value of the format can be read.
+    pub fn plan_layouts(
+        &self,
+        format: &str,
+        usage: Usage,
+    ) -> Result<Option<Conversion>, DecodeError> {
         let Some(value) = parse(format).next() else { return Ok(None) };
         let shape = value.manifest.starts_with(MADE).then(|| Shape::find(value.manifest)).flatten();
         let manifests = shape.as_ref().map_or_else(|| vec![value.manifest], |it| it.manifests());
@@ -82,21 +95,7 @@ impl<'a> LocalTypes<'a> {
                 self.check_schema(written, usage, has_names && !is_snapshot)?;
             }
         }
-        let parts = self.parts(format, &manifests, usage);
-        for part in &parts {
-            if let Some(guess) = &part.guess {
-                self.registry.report_guess(part.local.manifest, guess);
-            }
-        }
-        Conversion::new(parts, shape, value.codec == FRAMED)
-    }
-
-    /// Describes what a reader of a format assumes without knowing it.
-    #[must_use]
-    pub fn guesses(&self, format: &str, usage: Usage) -> Vec<String> {
-        let manifests: Vec<_> = self.types_of(format).iter().map(|it| it.manifest).collect();
-        let parts = self.parts(format, &manifests, usage);
-        parts.iter().filter_map(|part| part.guess.as_deref().map(str::to_owned)).collect()
+        Conversion::new(self.parts(format, &manifests, usage), shape, value.codec == FRAMED)
     }
 
     /// Returns whether the writer or this program has declared `evolve` for a type of the format.
@@ -188,14 +187,12 @@ impl<'a> LocalTypes<'a> {
 impl Usage {
     /// Returns how two layouts are compared, and what happens to unknown fields.
     pub(super) fn rules(self, builds: Builds) -> (Rules, UnknownFields) {
-        // The next write would make a wrong guess permanent.
-        let is_written_back = matches!(self, Self::State | Self::Snapshot);
         let matching = if builds.is_marked {
             Matching::ByName
-        } else if builds.is_exact && is_written_back {
+        } else if builds.is_exact {
             Matching::Regrouping
         } else {
-            Matching::Guessing
+            Matching::Positional
         };
         let opaque = match builds.has_same_schema {
             Some(true) => OpaqueParts::Unchanged,
@@ -220,7 +217,6 @@ struct PartPlanner<'a> {
     local: Descriptor,
     usage: Usage,
     builds: Builds,
-    guess: Option<Arc<str>>,
 }
 
 impl<'a> PartPlanner<'a> {
@@ -239,24 +235,24 @@ impl<'a> PartPlanner<'a> {
             has_same_schema: schemas.map(|(stored, here)| stored == here || is_vouched_for),
             may_keep: false,
         };
-        Self { registry, written, local, usage, builds, guess: None }
+        Self { registry, written, local, usage, builds }
     }
 
-    fn plan(mut self) -> Part {
+    fn plan(self) -> Part {
         let local = self.local;
         let Some(traced) = local.traced() else {
             let is_refused = local.is_marked_in_vain();
             let treatment =
                 if is_refused { Treatment::Refused(UNTRACEABLE) } else { Treatment::Unchanged };
-            return Part { local, treatment, mismatch: None, guess: None };
+            return Part { local, treatment, mismatch: None };
         };
         let treatment = self.treatment(traced);
         let hashes = (self.written.layout_hash.unwrap_or_default(), traced.hash());
         let mismatch = (self.usage == Usage::Snapshot).then_some(hashes);
-        Part { local, treatment, mismatch, guess: self.guess }
+        Part { local, treatment, mismatch }
     }
 
-    fn treatment(&mut self, traced: &'static Traced) -> Treatment {
+    fn treatment(&self, traced: &'static Traced) -> Treatment {
         let Self { written, usage, builds, .. } = *self;
         match writer_layout(written, &self.local, traced, usage) {
             WriterLayout::Unknown if written.is_marked && written.layout_hash.is_none() => {
@@ -266,11 +262,8 @@ impl<'a> PartPlanner<'a> {
             WriterLayout::Unknown if builds.is_marked && usage != Usage::Message => {
                 Treatment::Refused(NO_LAYOUT)
             }
-            WriterLayout::Unknown if written.layout_hash.is_none() => Treatment::Unchanged,
-            WriterLayout::Unknown if builds.is_exact => Treatment::Refused(NO_TEXT),
-            WriterLayout::Unknown => {
-                self.guess = Some(GUESSED_LAYOUT.into());
-                Treatment::Unchanged
+            WriterLayout::Unknown if builds.is_exact && written.layout_hash.is_some() => {
+                Treatment::Refused(NO_TEXT)
             }
             // An opaque part can change without changing the layout.
             WriterLayout::Same
@@ -278,29 +271,22 @@ impl<'a> PartPlanner<'a> {
             {
                 self.compare(traced.text(), traced)
             }
-            WriterLayout::Same => Treatment::Unchanged,
+            WriterLayout::Same | WriterLayout::Unknown => Treatment::Unchanged,
             WriterLayout::Text(text) => self.compare(text, traced),
         }
     }
 
-    fn compare(&mut self, writer: &str, traced: &'static Traced) -> Treatment {
+    fn compare(&self, writer: &str, traced: &'static Traced) -> Treatment {
         let (rules, unknown) = self.usage.rules(self.builds);
         let setting = (self.usage == Usage::State).then_some(self.local.manifest);
         let configured = setting.into_iter().flat_map(|it| self.registry.ignored_fields(it));
         let configured = configured.map(str::to_owned).collect();
         let ignored = Ignored { declared: self.local.evolution.ignored, configured };
         match cache::compare(writer, traced, rules, ignored) {
-            Ok(Compared { mapping, guess, has_opaque_part }) => {
-                let trusts_opaque_part = has_opaque_part
-                    && self.builds.has_same_schema == Some(false)
-                    && rules.opaque != OpaqueParts::MayDiffer;
-                self.guess = guess.or_else(|| trusts_opaque_part.then(|| GUESSED_OPAQUE.into()));
-                let policy = Policy { unknown, setting };
-                mapping.map_or(Treatment::Unchanged, |mapping| Treatment::Converted {
-                    mapping,
-                    policy,
-                })
+            Ok(Some(mapping)) => {
+                Treatment::Converted { mapping, policy: Policy { unknown, setting } }
             }
+            Ok(None) => Treatment::Unchanged,
             Err(InvalidLayout) if self.written.layout_text.is_none() => {
                 Treatment::Refused(INVALID_EARLIER)
             }
@@ -334,10 +320,6 @@ const NO_LAYOUT: &str = "the value was stored without a layout, which `evolve` n
     = \"…\"` with the format that `verify` or `codec::stored_format` gives for the unchanged type";
 const NO_TEXT: &str = "the writer has another layout, whose text is missing; add `earlier = \"…\"` \
     with the format that `codec::stored_format` gives in the writer's build";
-const GUESSED_LAYOUT: &str =
-    "the writer has another layout, whose text is missing, so fields are read by position";
-const GUESSED_OPAQUE: &str = "the schema hash has changed, and a part that could not be traced is \
-    read as if it were unchanged";
 const INVALID_EARLIER: &str = "`earlier` contains no valid layout; paste the whole format that \
     `verify` or `codec::stored_format` gives for the unchanged type";
 const TOO_LONG: &str = "the writer has another layout, which did not fit into the message or \

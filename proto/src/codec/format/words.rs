@@ -20,7 +20,7 @@ pub struct Written<'a> {
     pub layout_text: Option<&'a str>,
     /// Whether the writer has declared `evolve`.
     pub is_marked: bool,
-    /// Whether a reader must refuse what it could only guess.
+    /// Whether a reader must never match a name by its position.
     pub is_exact: bool,
 }
 

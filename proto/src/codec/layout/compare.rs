@@ -16,8 +16,9 @@ pub(in crate::codec) struct Rules {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::codec) enum Matching {
     /// Like `Regrouping`, but two unmatched names at the same position count as a rename, as in
-    /// plain bincode. This is a guess, because one member may have replaced the other.
-    Guessing,
+    /// plain bincode. Only for values that were stored without the word `!exact`, because one
+    /// member may have replaced the other.
+    Positional,
     /// By a shared name or alias. Fields may be regrouped, because plain bincode reads such a
     /// change correctly.
     Regrouping,
@@ -35,20 +36,13 @@ pub(in crate::codec) enum OpaqueParts {
     MayDiffer,
 }
 
-/// A writer's member that is read as a member with another name.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Rename<'a> {
-    pub(super) from: &'a str,
-    pub(super) to: &'a str,
-}
-
 /// The counterpart of a writer's field or variant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Match {
     /// The reader's member with this index.
     One(usize),
     /// The reader's member with this index, which only its position has selected.
-    Guessed(usize),
+    SamePosition(usize),
     None,
     /// The aliases name several of the reader's members.
     Ambiguous,
@@ -62,8 +56,6 @@ pub(super) struct Comparison<'a> {
     pub(super) writer: &'a Layout,
     pub(super) reader: &'a Layout,
     rules: Rules,
-    /// The guesses so far.
-    pub(super) renames: BTreeSet<Rename<'a>>,
     /// The pairs of the writer's and the reader's nodes that are known to have the same encoding.
     alike: BTreeSet<(NodeId, NodeId)>,
     work_left: usize,
@@ -84,7 +76,7 @@ struct Flattened<'a> {
 impl<'a> Comparison<'a> {
     pub(super) fn new(writer: &'a Layout, reader: &'a Layout, rules: Rules) -> Self {
         let work_left = WORK_PER_ITEM * (writer.size() + reader.size());
-        Self { writer, reader, rules, renames: BTreeSet::new(), alike: BTreeSet::new(), work_left }
+        Self { writer, reader, rules, alike: BTreeSet::new(), work_left }
     }
 
     fn charge(&mut self, work: usize) -> Result<(), TooComplex> {
@@ -121,7 +113,7 @@ impl<'a> Comparison<'a> {
         for (index, member) in reader.iter().enumerate() {
             indexes.extend(member.names.iter().map(|name| (name, index)));
         }
-        let uses_positions = may_rename && self.rules.matching == Matching::Guessing;
+        let uses_positions = may_rename && self.rules.matching == Matching::Positional;
         let mut named = BTreeSet::<usize>::new();
         let mut matches = Vec::new();
         for (index, member) in writer.iter().enumerate() {
@@ -131,7 +123,7 @@ impl<'a> Comparison<'a> {
             matches.push(match found.first() {
                 None => Match::None,
                 Some(only) if found.len() == 1 => Match::One(*only),
-                Some(_) if uses_positions && found.contains(&index) => Match::Guessed(index),
+                Some(_) if uses_positions && found.contains(&index) => Match::SamePosition(index),
                 Some(_) => Match::Ambiguous,
             });
         }
@@ -139,14 +131,9 @@ impl<'a> Comparison<'a> {
             |(index, found): (usize, &Match)| matches!(found, Match::One(to) if *to != index);
         // Positions say nothing once a member has moved.
         let uses_positions = uses_positions && !matches.iter().enumerate().any(has_moved);
-        for (index, (found, (from, to))) in
-            matches.iter_mut().zip(writer.iter().zip(reader)).enumerate()
-        {
+        for (index, found) in matches.iter_mut().enumerate().take(reader.len()) {
             if uses_positions && *found == Match::None && !named.contains(&index) {
-                *found = Match::Guessed(index);
-            }
-            if *found == Match::Guessed(index) {
-                self.renames.insert(Rename::new(from, to));
+                *found = Match::SamePosition(index);
             }
         }
         Ok(matches)
@@ -167,7 +154,8 @@ impl<'a> Comparison<'a> {
             (Node::Scalar(Scalar::Opaque), _) | (_, Node::Scalar(Scalar::Opaque)) => {
                 let is_alike = match self.rules.opaque {
                     OpaqueParts::Unchanged => true,
-                    OpaqueParts::Unknown => is_lenient || from == to,
+                    // Values stay readable when a better tracer reaches their opaque parts.
+                    OpaqueParts::Unknown => is_lenient || *from == OPAQUE_NODE,
                     OpaqueParts::MayDiffer => false,
                 };
                 is_alike.then(Vec::new)
@@ -192,6 +180,15 @@ impl<'a> Comparison<'a> {
             (Node::Struct(from), Node::Struct(to)) if from.len() == to.len() => {
                 self.have_stayed(from, to)?.then(by_position)
             }
+            // A struct replaces a tuple to complete the layout. An opaque element can have any
+            // number of leaves.
+            (Node::Tuple(elements), Node::Struct(fields))
+                if is_lenient
+                    && elements.len() == fields.len()
+                    && elements.iter().any(|id| *self.writer.node(*id) == OPAQUE_NODE) =>
+            {
+                Some(by_position())
+            }
             // If the writer has more variants, a conversion gives the better error.
             (Node::Enum(from), Node::Enum(to)) => self.have_stayed(from, to)?.then(by_position),
             _ if is_lenient && (is_product(from) || is_product(to)) => {
@@ -211,7 +208,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Pairs the leaves of two sequences of values that are grouped differently. Returns `None` if
-    /// their numbers differ, if a field has moved, or if a rename may not be guessed.
+    /// their numbers differ, if a field has moved, or if a name has no counterpart.
     fn leaf_pairs(
         &mut self,
         writer: &[NodeId],
@@ -235,12 +232,10 @@ impl<'a> Comparison<'a> {
         let groups = from.groups.iter().filter_map(|(at, from)| Some((*from, *to.groups.get(at)?)));
         for (written, read) in owners.chain(groups) {
             self.charge(written.names.len() + read.names.len())?;
-            if to.has_field(written) || from.has_field(read) {
-                continue;
-            } else if self.rules.matching != Matching::Guessing {
+            let is_matched = to.has_field(written) || from.has_field(read);
+            if !is_matched && self.rules.matching != Matching::Positional {
                 return Ok(None);
             }
-            self.renames.insert(Rename::new(written, read));
         }
         Ok(Some(from.leaves.into_iter().zip(to.leaves).collect()))
     }
@@ -287,17 +282,9 @@ impl<'a> Comparison<'a> {
 impl Match {
     pub(super) fn index(self) -> Option<usize> {
         match self {
-            Self::One(index) | Self::Guessed(index) => Some(index),
+            Self::One(index) | Self::SamePosition(index) => Some(index),
             Self::None | Self::Ambiguous => None,
         }
-    }
-}
-
-impl<'a> Rename<'a> {
-    /// Prefers a name that the reader's member lacks, which is the cause of an ambiguous alias.
-    fn new(from: &'a Member, to: &'a Member) -> Self {
-        let other = from.names.iter().find(|name| *name != to.name());
-        Self { from: other.map_or(from.name(), String::as_str), to: to.name() }
     }
 }
 
@@ -311,6 +298,7 @@ fn is_product(node: &Node) -> bool {
     matches!(node, Node::Tuple(_) | Node::Struct(_))
 }
 
+static OPAQUE_NODE: Node = Node::Scalar(Scalar::Opaque);
 /// The work that a comparison may do for each node and name of the two layouts. A difference is
 /// examined once for each container around it.
 const WORK_PER_ITEM: usize = 256;

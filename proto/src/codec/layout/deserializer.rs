@@ -88,7 +88,7 @@ pub(super) enum Container {
 }
 
 /// The end of a deserialization. The type's own message is discarded, because it may quote a value.
-#[derive(Debug, Clone, Copy)]
+#[derive(Clone, Copy)]
 pub(super) struct Stop {
     pub(super) missing_field: Option<&'static str>,
 }
@@ -393,7 +393,17 @@ impl de::Error for Stop {
 
 impl fmt::Display for Stop {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("tellwire stopped the deserialization while it traced or converted a layout")
+        f.write_str(
+            "tellwire stopped the deserialization while it traced or converted a layout; return \
+             this error from `Deserialize`, or declare `by_position` for the message type",
+        )
+    }
+}
+
+/// A type that unwraps the error prints this text, and ends a program that aborts on a panic.
+impl fmt::Debug for Stop {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
     }
 }
 

@@ -6,10 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::compare::{Comparison, Match, OpaqueParts, Rename, Rules, TooComplex};
+use super::compare::{Comparison, Match, OpaqueParts, Rules, TooComplex};
 use super::{Layout, MAX_LAYOUT_BYTES, Member, Node, NodeId, ROOT, Scalar, Traced, UNIT};
-use crate::codec::shorten;
-
 /// The conversion from a writer's layout into a type of this program.
 #[derive(Debug)]
 pub(in crate::codec) struct Mapping {
@@ -17,16 +15,6 @@ pub(in crate::codec) struct Mapping {
     pub(super) reader: &'static Traced,
     /// The steps, starting with that of the whole value.
     pub(super) steps: Vec<Step>,
-}
-
-/// The result of comparing a writer's layout with a type of this program.
-#[derive(Debug, Clone)]
-pub(in crate::codec) struct Compared {
-    /// `None` if the plain decoder reads the writer's values.
-    pub(in crate::codec) mapping: Option<Arc<Mapping>>,
-    /// A description of the first members that only their positions have matched.
-    pub(in crate::codec) guess: Option<Arc<str>>,
-    pub(in crate::codec) has_opaque_part: bool,
 }
 
 /// A reader's side of a comparison.
@@ -101,19 +89,16 @@ pub(super) enum Action {
 
 impl Mapping {
     /// Compares two layouts. `ignored` lists the paths of the fields that the reader discards.
+    /// Returns `None` if the plain decoder reads the writer's values.
     pub(in crate::codec) fn compare(
         writer: Layout,
         reader: &'static Traced,
         rules: Rules,
         ignored: &[&str],
-    ) -> Compared {
+    ) -> Option<Arc<Self>> {
         let target = Target { layout: &reader.layout, catch_alls: &reader.catch_alls, ignored };
-        let mut builder = Builder::new(&writer, target, rules);
-        let steps = builder.steps();
-        let guess = builder.guess().map(Arc::from);
-        let has_opaque_part = writer.has_opaque_part(ROOT) || reader.opaque_part().is_some();
-        let mapping = steps.map(|steps| Arc::new(Self { writer, reader, steps }));
-        Compared { mapping, guess, has_opaque_part }
+        let steps = Builder::new(&writer, target, rules).steps()?;
+        Some(Arc::new(Self { writer, reader, steps }))
     }
 }
 
@@ -157,18 +142,6 @@ impl<'a> Builder<'a> {
     pub(super) fn steps(&mut self) -> Option<Vec<Step>> {
         let too_complex = || Step::Refuse("has a layout that is too complex to convert".to_owned());
         self.build().unwrap_or_else(|TooComplex| Some(vec![too_complex()]))
-    }
-
-    /// Describes a guess of the comparison. A `#[serde(other)]` variant stands for any name.
-    fn guess(&self) -> Option<String> {
-        let name = |(id, index): (&NodeId, &usize)| match self.comparison.reader.node(*id) {
-            Node::Enum(variants) => variants.get(*index).map(Member::name),
-            _ => None,
-        };
-        let catch_alls: BTreeSet<&str> = self.catch_alls.iter().filter_map(name).collect();
-        let mut renames = self.comparison.renames.iter();
-        let Rename { from, to } = renames.find(|rename| !catch_alls.contains(rename.to))?;
-        Some(shorten(format_args!("`{from}` is read as `{to}`, which has the same position")))
     }
 
     fn build(&mut self) -> Result<Option<Vec<Step>>, TooComplex> {
@@ -289,7 +262,7 @@ impl<'a> Builder<'a> {
             let action = match (found, counterpart) {
                 (Match::Ambiguous, _) => Action::Ambiguous,
                 // Another name and another type are more likely a replacement than a rename.
-                (Match::Guessed(_), Some((counterpart, _)))
+                (Match::SamePosition(_), Some((counterpart, _)))
                     if from.is_some()
                         && is_option(writer, member.node)
                             != is_option(reader, counterpart.node) =>

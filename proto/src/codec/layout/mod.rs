@@ -57,12 +57,13 @@ pub use self::deserializer::Traceable;
 #[cfg(feature = "json")]
 pub use self::json::{JsonForm, JsonMismatch, JsonProblem, UnknownKeys};
 pub(super) use self::kept::{Found, Insertions};
-pub(super) use self::mapping::{Compared, Mapping};
+pub(super) use self::mapping::Mapping;
 pub(super) use self::outline::Outline;
 pub(super) use self::predict::{Obstacle, predict};
 pub(super) use self::rewrite::{Policy, Rewritten};
 use self::scalar::Scalar;
 pub use self::text::{MAX_LAYOUT_BYTES, layout_hash};
+pub(super) use self::trace::OpaquePart;
 pub use self::trace::Traced;
 pub(super) use self::unknown::UnknownFields;
 

@@ -31,9 +31,12 @@ pub(super) enum Finding {
     Container(Request),
     Identifier(Option<u64>),
     Missing(Option<&'static str>),
+    /// A value on the way has rejected every sample.
+    NoSample,
 }
 
-/// Runs a probe. If the probe fails early, varies the latest sample, which is the likely cause.
+/// Runs a probe. If the probe fails early, varies the latest sample, which is the likely cause, and
+/// then the earlier samples, because a validator may check a whole struct.
 pub(super) fn probe(
     traceable: Traceable,
     (path, goal): (&[usize], Goal),
@@ -48,7 +51,7 @@ pub(super) fn probe(
             field_names,
             frames: Vec::new(),
             choices: &choices,
-            samples: 0,
+            samples: Vec::new(),
             requests_left,
             finding: None,
         };
@@ -60,12 +63,27 @@ pub(super) fn probe(
         if probe.finding.is_some() || probe.has_arrived() {
             return probe.finding;
         }
-        let samples = probe.samples;
-        choices.resize(samples, 0);
-        let latest = choices.last_mut().filter(|choice| **choice + 1 < TEXTS.len())?;
-        *latest += 1;
+        let has_rejected_sample = probe.frames.iter().any(|frame| frame.is_sampling);
+        let Some(next) = next_choices(&probe.samples) else {
+            return has_rejected_sample.then_some(Finding::NoSample);
+        };
+        choices = next;
     }
-    None
+    Some(Finding::NoSample)
+}
+
+/// Advances the latest sample that has another alternative, and forgets the samples after it.
+fn next_choices(samples: &[Sample]) -> Option<Vec<usize>> {
+    let varied = samples.iter().rposition(|sample| sample.choice + 1 < sample.alternatives)?;
+    let mut choices: Vec<_> = samples.iter().take(varied + 1).map(|it| it.choice).collect();
+    *choices.last_mut()? += 1;
+    Some(choices)
+}
+
+/// A value that a probe has made up.
+struct Sample {
+    choice: usize,
+    alternatives: usize,
 }
 
 struct Probe<'a> {
@@ -76,7 +94,7 @@ struct Probe<'a> {
     frames: Vec<Frame>,
     /// For each sample in turn, which of its alternatives is used.
     choices: &'a [usize],
-    samples: usize,
+    samples: Vec<Sample>,
     requests_left: &'a Cell<usize>,
     finding: Option<Finding>,
 }
@@ -115,9 +133,14 @@ impl Probe<'_> {
         Ok(())
     }
 
-    fn next_choice(&mut self) -> usize {
-        self.samples += 1;
-        self.choices.get(self.samples - 1).copied().unwrap_or(0)
+    fn next_choice(&mut self, alternatives: usize) -> usize {
+        let choice = self.choices.get(self.samples.len()).copied().unwrap_or(0);
+        self.samples.push(Sample { choice, alternatives });
+        choice
+    }
+
+    fn choose<T: Copy>(&mut self, alternatives: &[T]) -> Result<T, Stop> {
+        pick(alternatives, self.next_choice(alternatives.len()))
     }
 
     fn frame(&mut self) -> Result<&mut Frame, Stop> {
@@ -137,9 +160,9 @@ impl Source<'static> for Probe<'_> {
             Scalar::F32 => Value::F32(1.0),
             Scalar::F64 => Value::F64(1.0),
             Scalar::Char => Value::Char('a'),
-            Scalar::Str => Value::Str(pick(&TEXTS, self.next_choice())?),
-            Scalar::Bytes => Value::Bytes(pick(&BYTE_STRINGS, self.next_choice())?),
-            _ => Value::Unsigned(pick(&[1, 0, 100], self.next_choice())?),
+            Scalar::Str => Value::Str(self.choose(&TEXTS)?),
+            Scalar::Bytes => Value::Bytes(self.choose(&BYTE_STRINGS)?),
+            _ => Value::Unsigned(self.choose(&NUMBERS)?),
         })
     }
 
@@ -151,7 +174,7 @@ impl Source<'static> for Probe<'_> {
                 return Err(STOP);
             }
             if request.container == Container::Seq {
-                request.length = self.next_choice() % 2;
+                request.length = self.next_choice(2);
             }
             None
         } else {
@@ -205,7 +228,7 @@ impl Source<'static> for Probe<'_> {
             (Some(position), _) => Ok(Some(names.get(position).unwrap_or(&"\0"))),
             // The variant changes with the depth, so that a sample of a recursive enum ends.
             (None, Container::Enum) => {
-                pick(names, self.next_choice() + self.frames.len()).map(Some)
+                pick(names, self.next_choice(names.len()) + self.frames.len()).map(Some)
             }
             (None, _) => Ok(field()),
         }
@@ -228,10 +251,12 @@ fn pick<T: Copy>(alternatives: &[T], choice: usize) -> Result<T, Stop> {
 }
 
 /// The maximum number of calls for one probe, which allows for a few dozen validated samples.
-const MAX_ATTEMPTS: usize = 200;
+const MAX_ATTEMPTS: usize = 400;
 const MAX_SAMPLE_DEPTH: usize = 16;
-/// Strings that common types accept: numbers, times, addresses and versions.
-pub(super) const TEXTS: [&str; 11] = [
+/// Integers that common types accept, including status codes, years and ports.
+const NUMBERS: [u128; 6] = [1, 0, 100, 20, 200, 2000];
+/// Strings that common types accept: numbers, times, addresses, versions, names and codes.
+pub(super) const TEXTS: [&str; 29] = [
     "1",
     "2000-01-01T00:00:00Z",
     "2000-01-01",
@@ -243,6 +268,24 @@ pub(super) const TEXTS: [&str; 11] = [
     "/user/a",
     "tcp://System@127.0.0.1:1",
     "00000000-0000-0000-0000-000000000000",
+    "Monday",
+    "January",
+    "UTC",
+    "PT1S",
+    "2000-01-01T00:00:00+00:00[UTC]",
+    "tcp://System@127.0.0.1:1/user/a",
+    "tcp://127.0.0.1:1",
+    "127.0.0.1",
+    "127.0.0.1:1",
+    "example.com",
+    "text/plain",
+    "+12025550100",
+    "USD",
+    "US",
+    "en",
+    "abcdefgh",
+    "61",
+    "00000000000000000000000000",
 ];
 /// Byte strings with the lengths of common IDs and digests.
 pub(super) const BYTE_STRINGS: [&[u8]; 4] = [&[1; 16], &[1; 32], &[1; 12], &[1; 20]];

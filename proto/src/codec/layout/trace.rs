@@ -24,8 +24,18 @@ pub struct Traced {
     hash: u64,
     /// The index of the variant with `#[serde(other)]`, for each enum that has one.
     pub(super) catch_alls: BTreeMap<NodeId, usize>,
-    opaque: Option<String>,
+    opaque: Option<OpaquePart>,
     pub(super) passes_samples: OnceLock<bool>,
+}
+
+/// A part of a type that the tracer has not reached.
+#[derive(Debug)]
+pub(in crate::codec) struct OpaquePart {
+    /// The fields, variants and tuple indexes that lead to the part, separated by dots.
+    pub(in crate::codec) path: String,
+    /// Whether the part is behind a value that rejects every sample. Otherwise, the part makes no
+    /// request that bincode can answer.
+    pub(in crate::codec) is_behind_validator: bool,
 }
 
 impl Traceable {
@@ -58,10 +68,9 @@ impl Traced {
         self.hash
     }
 
-    /// Returns the path of the first part that the tracer has not reached, if there is one.
-    #[must_use]
-    pub fn opaque_part(&self) -> Option<&str> {
-        self.opaque.as_deref()
+    /// Returns the first part that the tracer has not reached, if there is one.
+    pub(in crate::codec) fn opaque_part(&self) -> Option<&OpaquePart> {
+        self.opaque.as_ref()
     }
 
     /// Traces the type again, and returns the struct and the index of each field that may be
@@ -86,9 +95,9 @@ struct Tracer {
     /// containers around the current node.
     known: BTreeMap<Request, NodeId>,
     field_names: FieldNames,
-    /// The fields and variants around the current node.
-    names: Vec<&'static str>,
-    opaque: Option<String>,
+    /// The fields, variants and tuple indexes around the current node.
+    names: Vec<String>,
+    opaque: Option<OpaquePart>,
     /// The number of requests that probes may still answer.
     requests_left: Cell<usize>,
 }
@@ -147,8 +156,8 @@ impl Tracer {
                 self.nodes.push(Node::Scalar(scalar));
                 return Some(id);
             }
-            Some(Finding::Identifier(_) | Finding::Missing(_)) | None => {
-                let node = self.opaque();
+            Some(Finding::Identifier(_) | Finding::Missing(_) | Finding::NoSample) | None => {
+                let node = self.opaque(finding);
                 self.nodes.push(node);
                 return Some(id);
             }
@@ -166,8 +175,10 @@ impl Tracer {
         Some(id)
     }
 
-    fn opaque(&mut self) -> Node {
-        self.opaque.get_or_insert_with(|| self.names.join("."));
+    fn opaque(&mut self, finding: Option<Finding>) -> Node {
+        let is_behind_validator = matches!(finding, Some(Finding::NoSample));
+        self.opaque
+            .get_or_insert_with(|| OpaquePart { path: self.names.join("."), is_behind_validator });
         Node::Scalar(Scalar::Opaque)
     }
 
@@ -181,11 +192,13 @@ impl Tracer {
                 Node::Tuple(vec![self.child(0)?; request.length])
             }
             Container::Tuple => Node::Tuple(
-                (0..request.length).map(|step| self.child(step)).collect::<Option<_>>()?,
+                (0..request.length)
+                    .map(|step| self.named_child(step.to_string(), step))
+                    .collect::<Option<_>>()?,
             ),
             Container::Struct => {
                 let Some(fields) = self.group_aliases(request.names) else {
-                    return Some(self.opaque());
+                    return Some(self.opaque(None));
                 };
                 let names = fields.iter().filter_map(|field| field.names.first().copied());
                 self.field_names.insert(request.names, names.collect());
@@ -195,7 +208,7 @@ impl Tracer {
             }
             Container::Enum => {
                 let Some(variants) = self.group_aliases(request.names) else {
-                    return Some(self.opaque());
+                    return Some(self.opaque(None));
                 };
                 let catch_all = self.identify(UNKNOWN_NAME).flatten().and_then(|identifier| {
                     variants.iter().position(|variant| variant.identifier == Some(identifier))
@@ -237,12 +250,17 @@ impl Tracer {
 
     fn members(&mut self, members: Vec<Untraced>) -> Option<Vec<Member>> {
         let trace = |member: Untraced| {
-            self.names.push(member.names.first()?);
-            let node = self.child(member.position)?;
-            self.names.pop();
+            let node = self.named_child((*member.names.first()?).to_owned(), member.position)?;
             Some(Member { names: member.names.into_iter().map(str::to_owned).collect(), node })
         };
         members.into_iter().map(trace).collect()
+    }
+
+    fn named_child(&mut self, name: String, step: usize) -> Option<NodeId> {
+        self.names.push(name);
+        let child = self.child(step);
+        self.names.pop();
+        child
     }
 
     fn child(&mut self, step: usize) -> Option<NodeId> {
@@ -259,7 +277,10 @@ impl Tracer {
         self.path.pop();
         match finding? {
             Finding::Identifier(identifier) => Some(identifier),
-            Finding::Scalar(_) | Finding::Container(_) | Finding::Missing(_) => None,
+            Finding::Scalar(_)
+            | Finding::Container(_)
+            | Finding::Missing(_)
+            | Finding::NoSample => None,
         }
     }
 

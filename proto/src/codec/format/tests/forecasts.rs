@@ -68,7 +68,7 @@ fn some_values_are_refused_after_a_widening() {
 }
 
 #[test]
-fn rename_without_an_alias_is_refused_in_states() {
+fn rename_without_an_alias_is_refused() {
     let expected = [(Build::Later, "b"), (Build::Earlier, "b"), (Build::Earlier, "c")];
-    assert_forecast::<Plain<Ab>, Plain<Ac>>(&expected.map(|(it, path)| (it, path, Scope::States)));
+    assert_forecast::<Plain<Ab>, Plain<Ac>>(&expected.map(|(it, path)| (it, path, Scope::Always)));
 }

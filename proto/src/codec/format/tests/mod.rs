@@ -138,9 +138,10 @@ const AB: Ab = Ab { a: 1, b: 500 };
 
 // These modules use the macro above.
 mod forecasts;
-mod guesses;
+mod gaps;
 mod kept;
 mod options;
+mod unmatched;
 
 #[test]
 fn moved_fields_and_variants_are_read_by_name() {
@@ -165,7 +166,6 @@ fn changes_that_plain_bincode_reads_need_no_conversion() {
         convert::<R>(Usage::Stored, &format, &bytes).unwrap().is_none()
     }
     structs! { Grouped { group: Ab } Flipped { group: Ba } }
-    assert!(is_unchanged::<Plain<Ac>>(plain(AB)), "a rename");
     assert!(is_unchanged::<Plain<(u64, u128)>>(plain(AB)), "a tuple of wider integers");
     assert!(is_unchanged::<Plain<Grouped>>(plain(AB)), "a new group");
     assert!(is_unchanged::<Plain<Vec<u8>>>(plain(String::new())));

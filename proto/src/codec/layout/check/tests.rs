@@ -11,6 +11,7 @@ use serde::ser::SerializeSeq;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::codec::format::Descriptor;
+use crate::codec::format::Evolution;
 use crate::codec::{
     Bincode, Codec, CodecError, CodecFault, Encoding, RemoteMessage, encode, encode_checked,
     encode_stored, name_unreadable_field,
@@ -28,6 +29,7 @@ impl<T: Serialize + DeserializeOwned + PartialEq + Debug + Send + 'static> Data 
 impl<T: Data> RemoteMessage for Message<T> {
     const MANIFEST: &'static str = "x.v1.M";
     type Codec = Bincode;
+    const EVOLUTION: Evolution = Evolution::NONE.by_position();
 }
 
 macro_rules! types {

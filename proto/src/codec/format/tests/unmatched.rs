@@ -1,4 +1,4 @@
-//! What a reader guesses, and what it refuses to guess.
+//! Names and parts without a counterpart, in values with and without the word `!exact`.
 
 use super::*;
 use crate::codec::format::{with_exact, without_exact};
@@ -21,34 +21,25 @@ where
     };
 }
 
-fn guesses<R: RemoteMessage>(usage: Usage, format: &str) -> Vec<String> {
-    let registry = &CodecRegistry::from_tables(&[]).unwrap();
-    LocalTypes { registry, own: &[Descriptor::of::<R>()] }.guesses(format, usage)
-}
-
 fn hundred() -> Option<(Sku, u64)> {
     Some((Sku("SKU1".into()), 100))
 }
 
+const USAGES: [Usage; 4] = [Usage::Message, Usage::Stored, Usage::Shared, Usage::State];
+
 #[test]
-fn new_state_refuses_a_rename_that_other_values_guess() {
+fn unmatched_name_is_refused_unless_the_value_lacks_exact() {
     let (format, bytes) = write(&plain(AB));
-    let renamed = Ok(plain(Ac { a: 1, c: 500 }));
-    assert_refused(
-        decode::<Plain<Ac>>(Usage::State, &format, &bytes),
-        "`b` is present but unknown",
-    );
     assert!(decode::<Plain<Ac>>(Usage::Snapshot, &format, &bytes).is_err());
-    let released = without_exact(&format);
-    for (usage, format) in [(Usage::Message, &*format), (Usage::State, &*released)] {
-        assert_eq!(decode(usage, format, &bytes), renamed);
-        assert!(guesses::<Plain<Ac>>(usage, format)[0].contains("`b` is read as `c`"));
+    for usage in USAGES {
+        assert_refused(decode::<Plain<Ac>>(usage, &format, &bytes), "`b` is present but unknown");
+        let renamed = Ok(plain(Ac { a: 1, c: 500 }));
+        assert_eq!(decode(usage, &without_exact(&format), &bytes), renamed);
     }
-    assert!(guesses::<Plain<Ba>>(Usage::Message, &format).is_empty());
 }
 
 #[test]
-fn new_state_refuses_an_ambiguous_alias() {
+fn ambiguous_alias_is_refused() {
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
     enum Merged {
         #[serde(alias = "Open")]
@@ -59,18 +50,19 @@ fn new_state_refuses_an_ambiguous_alias() {
         Open,
         Paid,
     }
-    assert_refused(read_for::<Plain<Separate>>(Usage::State, plain(Merged::Paid)), "has aliases");
-    let (format, _) = write(&plain(Merged::Paid));
-    assert!(guesses::<Plain<Separate>>(Usage::Stored, &format)[0].contains("`Paid` is read as"));
+    for usage in USAGES {
+        assert_refused(read_for::<Plain<Separate>>(usage, plain(Merged::Paid)), "has aliases");
+    }
 }
 
 #[test]
-fn new_state_may_be_regrouped_but_not_renamed_in_the_same_change() {
+fn value_may_be_regrouped_but_not_renamed_in_the_same_change() {
     structs! { Grouped { group: Ab } Replaced { group: Ac } }
     assert_eq!(read_for(Usage::State, plain(AB)), Ok(plain(Grouped { group: AB })));
     assert_eq!(read_for(Usage::State, plain(AB)), Ok(plain((1_u32, 500_u32))));
-    assert!(read_for::<Plain<Replaced>>(Usage::State, plain(AB)).is_err());
-    assert_eq!(guesses::<Plain<Replaced>>(Usage::Stored, &write(&plain(AB)).0).len(), 1);
+    for usage in USAGES {
+        assert!(read_for::<Plain<Replaced>>(usage, plain(AB)).is_err());
+    }
 }
 
 #[test]
@@ -81,7 +73,6 @@ fn other_layout_without_its_text_is_refused_unless_a_release_has_written_it() {
     assert_refused(decode::<Plain<Ba>>(Usage::Message, &format, &bytes), "text is missing");
     let released = without_exact(&format);
     assert!(decode::<Plain<Ba>>(Usage::State, &released, &bytes).is_ok());
-    assert_eq!(guesses::<Plain<Ba>>(Usage::State, &released).len(), 1);
 }
 
 #[test]
@@ -95,7 +86,6 @@ fn opaque_part_is_refused_after_a_change_of_the_schema_hash() {
     assert_eq!(decode(Usage::State, &format, &bytes), Ok(Payment::<u64, 2, true>(hundred())));
     let released = without_exact(&format);
     assert_eq!(decode(Usage::State, &released, &bytes), Ok(Payment::<u64, 2>(hundred())));
-    assert_eq!(guesses::<Payment<u64, 2>>(Usage::State, &released).len(), 1);
 }
 
 #[test]
