@@ -12,6 +12,7 @@ mod corpora;
 mod derive;
 mod downing_conformance;
 mod named_crate;
+mod numbers;
 mod wire_format;
 
 use tellwire::codec::CodecRegistry;

@@ -21,7 +21,7 @@
 //!
 //! An integer is accepted for a float, and is rounded to the nearest float if necessary. A float is
 //! accepted for an integer if the value is a whole number below 2⁵³, because JavaScript sends large
-//! integers as floats.
+//! integers as floats. A type with a binary form, such as a UUID, is also read from its text form.
 //!
 //! # Size and speed
 //!
@@ -61,6 +61,7 @@ mod reader;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tellwire_proto::codec::numbers::{self, Failure, Syntax};
 use tellwire_proto::codec::{Codec, CodecFault, Part, guard};
 
 use crate::reader::Reader;
@@ -78,13 +79,15 @@ impl<M: Serialize + DeserializeOwned> Codec<M> for Cbor {
     }
 
     fn decode(bytes: &[u8]) -> Result<M, CodecFault> {
-        let mut reader = Reader::new(bytes);
-        let decoded = guard::deserialize(&mut reader, bytes.len());
-        let position = reader.position();
-        let message = decoded.map_err(|fault| fault.at_byte(position))?;
-        if position < bytes.len() {
-            return Err(CodecFault::Trailing { extra: bytes.len() - position });
-        }
-        Ok(message)
+        numbers::decode(Syntax::Cbor, |attempt| {
+            let mut reader = Reader::new(bytes);
+            let decoded = guard::deserialize(attempt.wrap(&mut reader), bytes.len());
+            let position = reader.position();
+            let message = decoded.map_err(|fault| Failure { fault, position })?;
+            if position < bytes.len() {
+                return Err(Failure::trailing(bytes.len() - position));
+            }
+            Ok(message)
+        })
     }
 }

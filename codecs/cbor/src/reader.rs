@@ -7,8 +7,7 @@
 
 use minicbor_serde::error::DecodeError;
 use serde::de::{
-    DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, SeqAccess, Unexpected,
-    VariantAccess, Visitor,
+    DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, SeqAccess, VariantAccess, Visitor,
 };
 
 type Result<T> = std::result::Result<T, DecodeError>;
@@ -42,23 +41,6 @@ impl<'de> Reader<'de> {
             _ => self.0.decoder_mut().f64()?,
         })
     }
-
-    /// Reads a float where the type expects an integer.
-    ///
-    /// JavaScript has only floats, and some JavaScript encoders write a whole number as an integer
-    /// only if the number fits in 32 bits.
-    #[cold]
-    fn float_as_integer<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value> {
-        let number = self.0.decoder_mut().f64()?;
-        if number.fract() != 0.0 || number.abs() > MAX_SAFE_INTEGER {
-            return visitor.visit_f64(number);
-        }
-        #[expect(
-            clippy::cast_possible_truncation,
-            reason = "the value is a whole number within the safe range"
-        )]
-        visitor.visit_i64(number as i64)
-    }
 }
 
 /// Delegates the methods to `minicbor_serde`, except that a value whose initial byte matches
@@ -78,10 +60,11 @@ macro_rules! forward_scalars {
 impl<'de> Deserializer<'de> for &mut Reader<'de> {
     type Error = DecodeError;
 
+    // The caller decides whether a float stands for an integer.
     forward_scalars! {
         deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_i128
         deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128,
-        except FLOAT_16..=FLOAT_64 => float_as_integer
+        except FLOAT_16..=FLOAT_64 => deserialize_f64
     }
 
     // `deserialize_any` concatenates the chunks of an indefinite-length string.
@@ -103,12 +86,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
 
     #[inline]
     fn deserialize_f32<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        let number = self.read_float()?;
-        // serde would convert an out-of-range value to infinity.
-        if number.is_finite() && number.abs() > f32::MAX.into() {
-            return Err(Error::invalid_value(Unexpected::Float(number), &visitor));
-        }
-        visitor.visit_f64(number)
+        self.deserialize_f64(visitor)
     }
 
     #[inline]
@@ -327,10 +305,6 @@ impl<'de> VariantAccess<'de> for Variant<'_, 'de> {
         self.content(|reader| reader.deserialize_map(visitor))
     }
 }
-
-/// The largest safe integer, 2⁵³ - 1. Every integer up to this magnitude, positive or negative, has
-/// its own `f64` representation.
-const MAX_SAFE_INTEGER: f64 = 9_007_199_254_740_991.0;
 
 // Initial bytes of CBOR values (RFC 8949, appendix B). `INDEFINITE_*` marks an indefinite-length
 // value, which ends with `BREAK`.

@@ -14,6 +14,14 @@
 //! - `Vec<u8>` is a list of numbers, unless the type asks serde to serialize bytes.
 //! - A 128-bit integer is 16 bytes in big-endian order.
 //! - `Some(None)` and `Some(())` are encoded as `nil`, and therefore decode as `None`.
+//! - A type with a binary form, such as a UUID or an IP address, is written in that form.
+//!
+//! The decoder also reads the text forms of such types, as other languages send them. A message must
+//! use the same form throughout. Inside an internally tagged or untagged enum and a flattened
+//! struct, serde reads an address only as text, so declare the field as a `String` there.
+//!
+//! A number of any width is accepted if the value fits the type. A whole float below 2⁵³ is accepted
+//! for an integer, because JavaScript sends large integers as floats.
 //!
 //! # Size and speed
 //!
@@ -52,6 +60,7 @@
 use rmp_serde::decode::Error;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
+use tellwire_proto::codec::numbers::{self, Attempt, Failure, Syntax};
 use tellwire_proto::codec::{Codec, CodecFault, Part, guard};
 
 /// The MessagePack codec. Struct fields are encoded with their names.
@@ -68,29 +77,37 @@ impl<M: Serialize + DeserializeOwned> Codec<M> for MessagePack {
     }
 
     fn decode(bytes: &[u8]) -> Result<M, CodecFault> {
-        let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);
-        let message = guard::deserialize(&mut deserializer, bytes.len());
-        let message = message.map_err(|fault| {
-            let (unread, _) = count_unread::<M>(bytes);
-            fault.at_byte(bytes.len() - unread)
-        })?;
-        // The deserializer does not expose its position, so detect trailing bytes by reading
-        // another value. The read fails with `InvalidMarkerRead` only at the end of the input;
-        // anywhere else, the read succeeds or fails with a different error.
-        match bool::deserialize(&mut deserializer) {
-            Err(Error::InvalidMarkerRead(_)) => Ok(message),
-            _ => match count_unread::<IgnoredAny>(bytes) {
-                (extra, Ok(_)) => Err(CodecFault::Trailing { extra }),
-                (_, Err(fault)) => Err(fault),
-            },
-        }
+        numbers::decode(Syntax::MessagePack, |attempt| read(bytes, attempt))
+    }
+}
+
+#[inline]
+fn read<M: DeserializeOwned>(bytes: &[u8], attempt: &Attempt<'_>) -> Result<M, Failure> {
+    let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);
+    let message = guard::deserialize(attempt.wrap(&mut deserializer), bytes.len());
+    let message = message.map_err(|fault| {
+        let (unread, _) = count_unread::<M>(bytes, attempt);
+        Failure { fault, position: bytes.len() - unread }
+    })?;
+    // The deserializer does not expose its position, so detect trailing bytes by reading another
+    // value. The read fails with `InvalidMarkerRead` only at the end of the input; anywhere else,
+    // the read succeeds or fails with a different error.
+    match bool::deserialize(&mut deserializer) {
+        Err(Error::InvalidMarkerRead(_)) => Ok(message),
+        _ => match count_unread::<IgnoredAny>(bytes, attempt) {
+            (extra, Ok(_)) => Err(Failure::trailing(extra)),
+            (unread, Err(fault)) => Err(Failure { fault, position: bytes.len() - unread }),
+        },
     }
 }
 
 /// Decodes the input again to find the number of unread bytes after the first value, or after the
 /// position of the error. Returns the count and the decoding result.
-fn count_unread<M: DeserializeOwned>(bytes: &[u8]) -> (usize, Result<M, CodecFault>) {
+fn count_unread<M: DeserializeOwned>(
+    bytes: &[u8],
+    attempt: &Attempt<'_>,
+) -> (usize, Result<M, CodecFault>) {
     let mut deserializer = rmp_serde::Deserializer::new(bytes);
-    let message = guard::deserialize(&mut deserializer, bytes.len());
+    let message = guard::deserialize(attempt.wrap(&mut deserializer), bytes.len());
     (deserializer.get_ref().len(), message)
 }

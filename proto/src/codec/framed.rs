@@ -15,6 +15,7 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::composite::{self, MadeOf};
@@ -138,7 +139,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    pub(super) fn list<T: RemoteMessage + DeserializeOwned>(
+    pub(super) fn list<T: RemoteMessage + Serialize + DeserializeOwned>(
         &mut self,
     ) -> Result<Vec<T>, CodecFault> {
         let mut list = Vec::new();
@@ -151,7 +152,9 @@ impl<'a> Reader<'a> {
         Ok(list)
     }
 
-    pub(super) fn part<T: RemoteMessage + DeserializeOwned>(&mut self) -> Result<T, CodecFault> {
+    pub(super) fn part<T: RemoteMessage + Serialize + DeserializeOwned>(
+        &mut self,
+    ) -> Result<T, CodecFault> {
         let (name, bytes) = match (self.take(1)?, T::MADE) {
             ([NESTED], Some(composite)) => return (composite.read_framed)(self),
             (first, _) => self.encoded_part(first)?,
@@ -215,6 +218,30 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
+    /// Returns the first result of `find` for a part of a composite of the given shape.
+    fn find<T>(
+        &mut self,
+        shape: &Shape,
+        find: &mut FindInPart<'_, T>,
+    ) -> Result<Option<T>, CodecFault> {
+        let (count, part) = match shape {
+            Shape::Plain(_) => return Err(self.fault("expected a part that is not a composite")),
+            Shape::Vec(part) => (self.length()?, part),
+            Shape::Option(part) => (self.flag()?.into(), part),
+            Shape::Result(ok, err) => (1, if self.flag()? { err } else { ok }),
+        };
+        for _ in 0..count {
+            let found = match self.take(1)? {
+                [NESTED] => self.find(part, find)?,
+                first => self.encoded_part(first).map(|(name, bytes)| find(name, bytes))?,
+            };
+            if found.is_some() {
+                return Ok(found);
+            }
+        }
+        Ok(None)
+    }
+
     fn length(&mut self) -> Result<usize, CodecFault> {
         let bytes = self.take(LENGTH_BYTES)?.try_into().unwrap_or_default();
         Ok(usize::try_from(u32::from_le_bytes(bytes)).unwrap_or(usize::MAX))
@@ -245,8 +272,21 @@ pub(super) fn map_bincode_parts(
     Reader::decode(bytes, |reader| reader.copy(shape, &mut Writer::new(out), convert))
 }
 
+/// A function that examines a part, given its wire name and its bytes.
+type FindInPart<'a, T> = dyn FnMut(&str, &[u8]) -> Option<T> + 'a;
+
+/// Returns the first result of `find` for a part. A malformed composite is left to its decoder.
+pub(super) fn find_in_parts<T>(
+    shape: &Shape,
+    bytes: &[u8],
+    find: &mut FindInPart<'_, T>,
+) -> Option<T> {
+    let mut reader = Reader { rest: bytes, input_len: bytes.len(), previous: "", memory: 0 };
+    reader.find(shape, find).ok().flatten()
+}
+
 /// Decodes a part. Returns `None` if `wire_name` is not a version and codec of `T`.
-fn decode_part<T: RemoteMessage + DeserializeOwned>(
+fn decode_part<T: RemoteMessage + Serialize + DeserializeOwned>(
     wire_name: &str,
     bytes: &[u8],
 ) -> Option<Result<T, CodecFault>> {

@@ -61,8 +61,13 @@ pub mod schema;
 
 #[doc(hidden)]
 pub mod format;
+#[cfg(feature = "json")]
+#[doc(hidden)]
+pub mod json;
 #[doc(hidden)]
 pub mod macros;
+#[doc(hidden)]
+pub mod numbers;
 
 mod accepted;
 mod bincode;
@@ -73,10 +78,9 @@ mod default_codec;
 mod encoding;
 mod entry;
 mod error;
+mod fields;
 mod framed;
 mod grammar;
-#[cfg(feature = "json")]
-mod json;
 mod layout;
 mod markers;
 mod part;
