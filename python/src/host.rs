@@ -31,6 +31,7 @@ pub(crate) struct KindOptions {
     store: Option<Py<Store>>,
     readable: bool,
     editable: bool,
+    only_host: bool,
     role: Option<String>,
     idle_after: Option<Duration>,
     turn_timeout: Option<Duration>,
@@ -121,6 +122,7 @@ fn start(
         builder = builder.retry_delay(first, max);
     }
     builder = if options.readable { builder.readable() } else { builder };
+    builder = if options.only_host { builder.only_host() } else { builder };
     builder = if options.editable { builder.editable() } else { builder };
     Ok(builder.start().map_err(|error| Failure::new("Error", error))?)
 }

@@ -21,13 +21,13 @@ from tellwire._actor import Actor, ActorOptions
 from tellwire._attributes import ClassWatch, SharedAttributes, UndeclaredAttributes
 from tellwire._calls import Call
 from tellwire._collections import Collection, declaration_of
-from tellwire._errors import Error, MessageError, describe
+from tellwire._errors import Error, MessageError, describe, leaf_errors
 from tellwire._gate import Gate
 from tellwire._handlers import Shape, functions_of
 from tellwire._handles import Types
-from tellwire._limits import GiveUp, LimitFunction, RetryAfter
+from tellwire._limits import GiveUp, LimitFunction, RetryAfter, chosen_retry
 from tellwire._messages import kind_of, kind_of_value, kinds_of
-from tellwire._outputs import check_output_type, warn_if_undeclared
+from tellwire._outputs import check_output_is_declared, check_output_type
 from tellwire._replies import GENERATORS
 from tellwire._stalls import WatchedCoroutines, WatchedThreads
 from tellwire._states import IndexFunction, StateClass, StoredClass, encode, encode_checked
@@ -75,6 +75,7 @@ class KindOptions:
     readable: bool = False
     max_state_bytes: int | None = None
     editable: bool = False
+    only_host: bool = False
     is_in_memory: bool = False
     limit: LimitFunction | None = None
     stop_timeout: Seconds | None = None
@@ -200,13 +201,11 @@ class TaskKind(HostedKind):
             check_output_type(self.handler_name, each.reply_type)
         for function in functions_of(handler):
             if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-                _logger.warning("%s will give up, because %s", self.handler_name, _GENERATOR_TASK)
+                raise MessageError(f"{self.handler_name}: {_GENERATOR_TASK}")
 
-    def start(self, node: Node, native: _native.Node) -> None:
-        # A class may be declared after the handler, until the node starts.
+    def check_declarations(self) -> None:
         for each in self.handlers:
-            warn_if_undeclared(self.handler_name, each.reply_type)
-        super().start(node, native)
+            check_output_is_declared(self.handler_name, each.reply_type)
 
 
 class EntityKind(HostedKind):
@@ -250,7 +249,7 @@ class EntityKind(HostedKind):
 class _TurnCall(Call):
     """A turn without a state, which is an attempt of a task."""
 
-    __slots__ = ("_kind", "_message", "_trace", "_turn", "_variables")
+    __slots__ = ("_kind", "_message", "_trace", "_turn")
 
     context: TurnContext
     context_type: type[TurnContext] = TaskContext
@@ -265,8 +264,8 @@ class _TurnCall(Call):
             enter = partial(self._span, tracing, self._trace)
             function = tracing.within(enter, function, is_async=is_async)
         entity, is_attempt = (call.node, kind.kind.name, turn.key), kind.states is None
-        self._variables = kind.variables.copy()
-        gate = Gate(turn, entity, self._variables, is_attempt=is_attempt)
+        self.variables = kind.variables.copy()
+        gate = Gate(turn, entity, self.variables, is_attempt=is_attempt)
         run: Callable[..., Any] = (
             partial(gate.run, kind.coroutines)
             if is_async
@@ -283,8 +282,12 @@ class _TurnCall(Call):
             self._trace = tracing.current()
             yield
 
+    def invoke(self) -> Any:
+        # The gate enters the context.
+        return self.handler.function(*self.arguments)
+
     def in_context(self, function: Callable[..., Any], *arguments: object) -> Any:
-        return self._variables.run(function, *arguments)
+        return self.variables.run(function, *arguments)
 
     def _work(self) -> dict[str, str]:
         manifest = kind_of(self._message).name
@@ -322,22 +325,31 @@ class _TurnCall(Call):
     def fail(self, error: BaseException) -> None:
         is_open = self.context._effects is not None
         self.context._effects = None
-        if isinstance(error, Refuse) and is_open and not self.context._is_reply_taken:
-            self._refuse(error.reply)
+        errors = leaf_errors(error)
+        refusals = [each for each in errors if isinstance(each, Refuse)]
+        # A refusal is final, so a failure beside it in an exception group comes first.
+        if len(refusals) == len(errors) and is_open and not self.context._is_reply_taken:
+            self._refuse(refusals[0].reply)
         elif isinstance(error, asyncio.CancelledError) and is_open and not self._turn.is_awaited:
-            pass  # The entity service has ended the turn and its ask, and reports the cause.
-        elif isinstance(error, (RetryAfter, GiveUp)) and self._kind.states is None:
-            self.letter.fail(describe(error))
-            delay = error.delay if isinstance(error, RetryAfter) else None
-            self._turn.fail_attempt(describe(error), delay)
+            # The entity service has ended the turn and its ask, and reports the cause.
+            self._turn.fail(describe(error))
+        elif self._kind.states is None and (choice := chosen_retry(error)) is not None:
+            if not all(isinstance(each, (RetryAfter, GiveUp)) for each in errors):
+                self._log_failure(error)
+            self.letter.fail(describe(choice))
+            delay = choice.delay if isinstance(choice, RetryAfter) else None
+            self._turn.fail_attempt(describe(choice), delay)
         else:
-            work = self._work()
-            text = "actor handler failed in the %s `%s` with the key %r, on `%s`"
-            noun = "entity" if self._kind.states else "task"
-            extra = {f"tellwire_{name}": value for name, value in work.items()}
-            _logger.error(text, noun, *work.values(), exc_info=error, extra=extra)
+            self._log_failure(error)
             self.letter.fail(describe(error))
             self._turn.fail(describe(error))
+
+    def _log_failure(self, error: BaseException) -> None:
+        work = self._work()
+        text = "actor handler failed in the %s `%s` with the key %r, on `%s`"
+        noun = "entity" if self._kind.states else "task"
+        extra = {f"tellwire_{name}": value for name, value in work.items()}
+        _logger.error(text, noun, *work.values(), exc_info=error, extra=extra)
 
     def _refuse(self, reply: object) -> None:
         if self._turn.is_continuation:

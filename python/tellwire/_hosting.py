@@ -32,8 +32,8 @@ from tellwire._handles import (
     entity_types,
     task_types,
 )
-from tellwire._limits import LimitFunction
-from tellwire._outputs import OutputChecker
+from tellwire._limits import LimitFunction, only_limit
+from tellwire._outputs import check_promised_type
 from tellwire._port import wait_blocking
 from tellwire._states import IndexFunction
 from tellwire._verify import VerifyReport, verify
@@ -47,7 +47,6 @@ class HostingMethods(ABC):
     _options: dict[str, Any]
     _actors: dict[str, Actor]
     _stores: dict[_StoreArguments, _native.Store]
-    _outputs: OutputChecker
 
     @abstractmethod
     def _add(self, actor: Actor) -> None: ...
@@ -70,6 +69,7 @@ class HostingMethods(ABC):
         keep_replies: Seconds | None = None,
         max_state_bytes: int | None = None,
         editable: bool = False,
+        only_host: bool = False,
     ) -> EntityDecorator:
         """Return a decorator that makes this node a host of an entity kind.
 
@@ -96,7 +96,8 @@ class HostingMethods(ABC):
             readable: Whether members and clients may `read`, `observe` and `find` whole states,
                 and `read_rows`.
             indexes: Pure functions by name, which return the texts under which `find` lists a
-                state: a `str`, several, or `None`. Rename an index when its function changes.
+                state: a `str`, several, or `None`. If a function changes but keeps its name, its
+                queries fail until the hosts have rebuilt the index after the deploy.
             collections: Up to 16 sorted maps that each entity has besides its state.
             upgrades: Pure functions that each convert a state or a row between the two classes in
                 their annotations. They are chained as needed.
@@ -110,6 +111,8 @@ class HostingMethods(ABC):
                 default, there is no limit.
             editable: Whether the kind is readable, and members and clients may also `update`,
                 `purge` and `erase` its entities, as its hosts always may.
+            only_host: Whether no other member hosts the kind. A node with seeds or a members file
+                needs this declaration to store the kind in a file. A second such host is refused.
 
         Raises:
             MessageError: The handler's signature or its state class is invalid.
@@ -131,6 +134,7 @@ class HostingMethods(ABC):
             readable,
             max_state_bytes,
             editable,
+            only_host=only_host,
             is_in_memory=store is False,
         )
         names = caller_locals()
@@ -153,6 +157,7 @@ class HostingMethods(ABC):
         retry_delay: tuple[Seconds, Seconds] | None = None,
         limit: LimitFunction | None = None,
         stop_timeout: Seconds | None = None,
+        only_host: bool = False,
     ) -> TaskDecorator:
         """Return a decorator that makes this node run the tasks of a kind.
 
@@ -166,19 +171,20 @@ class HostingMethods(ABC):
         is the number of tasks that run at once on this node: by default 256 for `async def`, and 8
         threads for `def`.
 
-        `limit` returns the `Limit` for an input, which holds across the cluster. The entity that
-        starts a task calls the function, so declare it on a `TaskType` if that entity runs in
-        another program. `stop_timeout` is the time for which a shutdown waits for running attempts,
-        by default half of its deadline. The other options and the errors are those of `entities`.
+        `limit` returns the `Limit` for an input, which holds across the cluster, or `None` to
+        exempt the input. Declare a kind's limit either here or on its `TaskType`. `stop_timeout` is
+        the time for which a shutdown waits for running attempts, by default half of its deadline.
+        The other options and the errors are those of `entities`.
         """
         declared, chosen = task_types(kind), self._choose_store(store)
-        declared = declared._replace(limit=limit or declared.limit)
+        declared = declared._replace(limit=only_limit(declared.kind, declared.limit, limit))
         if declared.limit is not None and not callable(declared.limit):
             raise TypeError("`limit` is a function of the input, such as `lambda _: Limit(…)`")
         options = KindOptions(
             declared.kind, chosen, role, concurrency, timeout, max_attempts, retry_delay
         )
         options.limit, options.stop_timeout = declared.limit, stop_timeout
+        options.only_host = only_host
         names = caller_locals()
         return self._host(declared, lambda handler: TaskKind(options, handler, names))
 
@@ -212,7 +218,7 @@ class HostingMethods(ABC):
             replies = [each.reply_type for each in kind.handlers]
             if declared.is_task:
                 for reply in replies:
-                    self._outputs.check_annotation(declared, reply)
+                    check_promised_type(declared, reply)
             self._add(kind)
             # The methods of an object may differ in their outputs.
             is_ambiguous = declared.is_task and any(each != replies[0] for each in replies)

@@ -14,7 +14,7 @@ from tellwire._collections import Collection, Id, V
 from tellwire._context import MessageContext
 from tellwire._entity_ref import Entity
 from tellwire._errors import Error, MessageError
-from tellwire._gate import checkpoint
+from tellwire._gate import check_attempt, checkpoint
 from tellwire._handles import (
     EntityType,
     M,
@@ -24,9 +24,10 @@ from tellwire._handles import (
     split_reply_type,
     task_types,
 )
-from tellwire._limits import Limit
+from tellwire._limits import Limit, limit_of, only_limit
 from tellwire._messages import kind_of
 from tellwire._native import Effect
+from tellwire._outputs import read_output
 from tellwire._port import wait
 from tellwire._refs import encode_published
 from tellwire._rows import Rows
@@ -154,8 +155,10 @@ class TaskContext(TurnContext):
     def publish(self, group: str, message: object) -> None:
         """Publish a message to a group at once, for example to report progress without a commit.
 
-        A retry publishes its messages again. The errors are those of `Group.publish`.
+        A retry publishes its messages again. Once the attempt has ended, the call raises
+        `asyncio.CancelledError`. The other errors are those of `Group.publish`.
         """
+        check_attempt(self._turn)
         self.node.group(group).publish(message)
 
 
@@ -317,14 +320,14 @@ class EntityContext(TurnContext):
 
         Raises:
             Error: The current message is not a continuation.
-            UnexpectedReply: The outcome does not have the type `reply`. With a handle, only a
-                task's `str` in place of a `bool` raises; another wrong output causes a warning.
+            UnexpectedReply: The outcome does not have the type `reply`, or a task's output
+                contradicts its handle.
         """
         has_reply, content = self._turn.outcome()
         if not has_reply:
             return GaveUp(*content)
         if (handle := handle_types(reply)) and handle.is_task:
-            return self._actor.node._outputs.read(handle, content)
+            return read_output(handle, content)
         return read_declared(content, *split_reply_type(reply))
 
     def forget(self) -> None:
@@ -343,12 +346,9 @@ class EntityContext(TurnContext):
             raise Error(AFTER_FORGET)
 
     def _declared_limit(self, declared: Types, message: object) -> Limit | None:
-        function = declared.limit or self._actor.node._task_limit(declared.kind)
-        if function is None:
-            return None
-        if not isinstance(limit := function(message), Limit):
-            raise TypeError(f"the `limit` of `{declared.kind}` must return a `tellwire.Limit`")
-        return limit
+        kind = declared.kind
+        function = only_limit(kind, declared.limit, self._actor.node._task_limit(kind))
+        return limit_of(kind, function, message)
 
     def _turn_objects(self) -> TurnObjects:
         self._objects = self._objects or TurnObjects()

@@ -3,7 +3,6 @@
 import asyncio
 import contextvars
 import enum
-import logging
 import threading
 import time
 from collections.abc import Sequence
@@ -78,36 +77,18 @@ async def test_task_uses_no_attempt_while_it_waits_for_a_thread() -> None:
         assert await run(node, outcomes, "healthy") == "healthy"
 
 
-@pytest.mark.parametrize("output", [dict[str, str], list[tuple], bytes | set, enum.Flag, datetime])
+@pytest.mark.parametrize(
+    "output",
+    [
+        *(dict[str, str], list[tuple], bytes | set, enum.Flag, datetime),
+        *(dict | None, list[bytes | int], tellwire.Result[dict, str]),
+    ],
+)
 def test_task_with_an_unstorable_output_type_is_refused(output) -> None:
     async def extract(_: Job) -> output: ...
 
     with pytest.raises(tellwire.MessageError, match="cannot return"):
         tellwire.Node("Attempts").task("extract", store=":memory:")(extract)
-
-
-def warnings_in(caplog) -> list[logging.LogRecord]:
-    records = [record for record in caplog.records if record.name == "tellwire"]
-    return [record for record in records if record.levelno == logging.WARNING]
-
-
-@pytest.mark.parametrize(
-    ("output", "value"),
-    [
-        (dict | None, None),
-        (list[bytes | int], [1]),
-        (tellwire.Result[dict, str], tellwire.Err("declined")),
-    ],
-)
-async def test_task_with_a_partly_storable_output_type_warns_and_runs(output, value, caplog):
-    async with testing.cluster(1) as (node,):
-
-        @node.task("extract", store=":memory:")
-        async def extract(_: Job) -> output:
-            return value
-
-        assert len(warnings_in(caplog)) == 1
-        assert await run(node, start_jobs(node, "extract")) == value
 
 
 @pytest.mark.parametrize(
@@ -151,23 +132,29 @@ class Undeclared:
     pass
 
 
+@pytest.mark.parametrize("output", [Undeclared, list[Undeclared] | None])
+async def test_task_with_an_undeclared_output_class_is_refused_at_the_start(output) -> None:
+    async def extract(_: Job) -> output: ...
+
+    stopped = tellwire.Node("Attempts")
+    stopped.task("extract", store=":memory:")(extract)
+    with pytest.raises(tellwire.MessageError, match="cannot return"):
+        async with testing.isolated(stopped):
+            pass
+    async with testing.cluster(1) as (node,):
+        with pytest.raises(tellwire.MessageError, match="cannot return"):
+            node.task("extract", store=":memory:")(extract)
+
+
 @pytest.mark.parametrize(
-    ("output", "warnings"),
-    [
-        (Undeclared, 1),
-        (list[Undeclared] | None, 1),
-        (pydantic.BaseModel, 0),
-        (Sequence[int], 0),
-        (Color | float | Job | None, 0),
-        (object, 0),
-    ],
+    "output",
+    [pydantic.BaseModel, Sequence[int], Color | float | Job | None, Job | ValueError, object],
 )
-async def test_task_with_an_undeclared_output_class_warns_at_the_start(output, warnings, caplog):
+async def test_task_may_declare_any_type_that_an_output_can_have(output) -> None:
     async def extract(_: Job) -> output: ...
 
     async with testing.cluster(1) as (node,):
         node.task("extract", store=":memory:")(extract)
-    assert len(warnings_in(caplog)) == warnings
 
 
 def yielding(job: Job):
@@ -182,36 +169,45 @@ async def returning_generator(job: Job):
     return yielding(job)
 
 
-@pytest.mark.parametrize(
-    ("handler", "warnings"), [(yielding, 1), (yielding_async, 1), (returning_generator, 0)]
-)
-async def test_generator_task_gives_up_at_its_first_attempt(handler, warnings, caplog) -> None:
+@pytest.mark.parametrize("handler", [yielding, yielding_async])
+def test_generator_task_is_refused(handler) -> None:
+    with pytest.raises(tellwire.MessageError, match="generator"):
+        tellwire.Node("Attempts").task("extract", store=":memory:")(handler)
+
+
+async def test_task_that_returns_a_generator_gives_up_at_its_first_attempt() -> None:
     async with testing.cluster(1) as (node,):
-        task = node.task("extract", store=":memory:", max_attempts=2)(handler)
-        assert len(warnings_in(caplog)) == warnings
+        task = node.task("extract", store=":memory:", max_attempts=2)(returning_generator)
         outcome = await run(node, start_jobs(node, task))
     assert outcome.attempts == 1
     assert "generator" in outcome.error
 
 
+@pytest.mark.parametrize("declared", [str, bool | str, bool | None])
+def test_task_that_contradicts_its_handle_is_refused(declared) -> None:
+    async def charge(_: Job) -> declared: ...
+
+    host = tellwire.Node("Attempts").task(tellwire.TaskType[Job, bool]("charge"), store=":memory:")
+    with pytest.raises(tellwire.MessageError, match="handle promises"):
+        host(charge)
+
+
 @pytest.mark.parametrize(
-    ("promised", "declared", "value", "expected", "warnings"),
+    ("promised", "declared", "value", "expected"),
     [
-        (bool, str, "declined", tellwire.UnexpectedReply, 1),
-        (bool | None, object, "declined", tellwire.UnexpectedReply, 1),
-        (bool, bool | str, True, True, 1),
-        (bool, object, None, None, 1),
-        (Job, object, Done(), Done(), 1),
-        (list[int], object, ["a"], ["a"], 1),
-        (Literal["paid"], str, "declined", "declined", 1),
-        (bool | str, str, "declined", "declined", 0),
-        (float, bool, True, True, 0),
-        (Sequence[int], list[int], [1], [1], 0),
-        (pydantic.BaseModel, Note, Note(), Note(), 0),
+        (bool | None, object, "declined", tellwire.UnexpectedReply),
+        (bool, object, None, tellwire.UnexpectedReply),
+        (Job, object, Done(), tellwire.UnexpectedReply),
+        (list[int], object, ["a"], tellwire.UnexpectedReply),
+        (Literal["paid"], str, "declined", tellwire.UnexpectedReply),
+        (bool | str, str, "declined", "declined"),
+        (float, bool, True, True),
+        (Sequence[int], list[int], [1], [1]),
+        (pydantic.BaseModel, Note, Note(), Note()),
     ],
 )
-async def test_output_that_contradicts_its_handle_causes_one_warning(
-    promised, declared, value, expected, warnings, caplog
+async def test_output_that_contradicts_its_handle_raises(
+    promised, declared, value, expected
 ) -> None:
     handle, outcomes = tellwire.TaskType[Job, promised]("charge"), asyncio.Queue()
     async with testing.cluster(1) as (node,):
@@ -231,7 +227,6 @@ async def test_output_that_contradicts_its_handle_causes_one_warning(
                 outcomes.put_nowait((cx.key, type(error)))
 
         assert [await run(node, outcomes) for _ in range(2)] == [expected, expected]
-    assert len(warnings_in(caplog)) == warnings
 
 
 async def test_turns_share_no_context_variables_and_failures_name_their_work(caplog) -> None:

@@ -89,16 +89,16 @@ async def test_partial_is_a_handler() -> None:
 
 
 @pytest.mark.parametrize(
-    ("first_types", "second_types", "winner", "warnings"),
+    ("first_types", "second_types", "winner"),
     [
-        (Pay, Pay | Paid, "first", 0),
-        (Pay | Paid, Pay, "second", 0),
-        (Pay, Pay, "first", 1),
-        (Pay | Paid, Pay | Account, "first", 1),
+        (Pay, Pay | Paid, "first"),
+        (Pay | Paid, Pay, "second"),
+        (Pay, Pay, None),
+        (Pay | Paid, Pay | Account, None),
     ],
 )
-async def test_most_specific_handler_wins_and_then_the_first_name(
-    first_types, second_types, winner, warnings, caplog
+async def test_most_specific_handler_wins_and_any_other_overlap_is_refused(
+    first_types, second_types, winner
 ) -> None:
     class Overlapping:
         @tellwire.on
@@ -112,9 +112,12 @@ async def test_most_specific_handler_wins_and_then_the_first_name(
         former_name = first
 
     async with testing.cluster(1) as (node,):
+        if winner is None:
+            with pytest.raises(tellwire.MessageError, match="several handlers"):
+                node.spawn("/user/both", Overlapping())
+            return
         node.spawn("/user/both", Overlapping())
         assert await node.resolve(f"{node.address}/user/both").ask(Pay(1), timeout=60) == winner
-    assert [record.name for record in caplog.records].count("tellwire") == warnings
 
 
 async def test_client_edits_only_an_editable_kind() -> None:

@@ -270,7 +270,7 @@ async fn journal_is_appended_followed_shared_and_synced_at_smallest_limit() {
     assert!(timeout(WAIT, workers.when_confirmed(last)).await.unwrap());
     let copy = other.journal::<String>("orders", &Store::in_memory()).unwrap();
     copy.append_all(&records).await.unwrap();
-    orders.open_to(Peers::Members);
+    orders.open_to(Peers::Members).unwrap();
     let synced = copy.sync(&small.address()).await.unwrap();
     assert_eq!((synced.sent, synced.received), (200, 200));
 }

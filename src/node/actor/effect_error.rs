@@ -91,7 +91,7 @@ pub enum EffectError {
     #[error("failed to decode the outcome: {0}")]
     Decode(DecodeError),
     /// A row, or the message of a reminder or a continuation, can be encoded but not decoded, so
-    /// the entity could never read it. Examples are a NaN in JSON, and a skipped field in bincode.
+    /// the entity could never read it. An example is a skipped field in bincode.
     #[error("the message could not be decoded again: {0}")]
     Undecodable(CodecError),
     /// The kind has not declared a collection with this name and these types.

@@ -50,6 +50,9 @@ pub(crate) trait EntityHost: Send + Sync {
     /// Returns whether the kind has a state or a store. Its turns are then rolled back if they
     /// fail, so replies and tells wait for the end of the turn.
     fn is_transactional(&self) -> bool;
+    /// Returns the kind's limit on the duration of a turn.
+    #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor", feature = "tower"))]
+    fn turn_timeout(&self) -> Option<std::time::Duration>;
     /// Returns whether the entities are tasks.
     fn is_task(&self) -> bool;
 }

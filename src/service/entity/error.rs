@@ -71,6 +71,26 @@ pub enum EntitiesError {
         /// The type and the remedy.
         why: crate::codec::CodecError,
     },
+    /// The kind's store is a file and the node may join other nodes, but
+    /// [`only_host`](crate::entity::EntitiesBuilder::only_host) was not called.
+    #[error(
+        "entity kind `{kind}` is stored in a file, which the other members of the cluster cannot \
+         use; use PostgreSQL, or host the kind on one node only and call `only_host` there"
+    )]
+    NotOnlyHost {
+        /// The name of the kind.
+        kind: String,
+    },
+    /// The kind's store is a file, but another member hosts the kind with another store, or did so
+    /// in an earlier run of this node.
+    #[error(
+        "entity kind `{kind}` has another host with another store; stop hosting the kind on this \
+         node, or replace this node's file to make it the only host"
+    )]
+    SecondHost {
+        /// The name of the kind.
+        kind: String,
+    },
     /// A journal that was passed to `emits` is not in the kind's store.
     #[error("entity kind `{kind}` and its journal `{journal}` must be in the same store")]
     OtherStore {
@@ -134,8 +154,12 @@ pub enum ReadError {
     /// No host has declared an index with this name.
     #[error("the kind has no index `{}`; declare it with `index` on the hosts", OneLine(.0))]
     UnknownIndex(String),
-    /// The index with this name does not cover all states yet. Try again later.
-    #[error("the index `{}` is being built, or not every host declares it; see `explain`", OneLine(.0))]
+    /// The index with this name does not cover all states yet, or holds the values of another
+    /// function. Try again later.
+    #[error(
+        "the index `{}` is being built, or differs between the hosts; see `explain`",
+        OneLine(.0)
+    )]
     IndexBuilding(String),
     /// The query has a condition or a direction, but no index.
     #[error("`equals`, `prefix`, `range` and `reverse` require a query with an index")]

@@ -6,6 +6,7 @@ mod allocation;
 mod backlogs;
 mod commits;
 mod crashes;
+mod file_hosts;
 mod handoffs;
 mod logs;
 mod messages;

@@ -43,7 +43,7 @@ async fn row_with_a_field_that_cannot_be_kept_is_refused() {
 }
 
 /// Starts a build, which reads and replaces a row. Returns the old value.
-async fn edit<S: Build>(store: &Store, new: &Value) -> Result<Value, BoxError> {
+pub(super) async fn edit<S: Build>(store: &Store, new: &Value) -> Result<Value, BoxError> {
     let node = node::<S>().await;
     let archive = node.entities_with("archive", 0_u64, replace::<S>);
     archive.persist_in(store).collection(orders::<S>()).start()?;

@@ -65,6 +65,10 @@ impl Context {
             self.trace = envelope.trace;
         }
         self.source = envelope.source.filter(|_| envelope.reply.is_none());
+        #[cfg(any(feature = "entities", feature = "store"))]
+        {
+            self.handling = envelope.reply.as_ref().and_then(|reply| reply.callback()).cloned();
+        }
         (self.sender, self.reply) = (envelope.sender, envelope.reply);
     }
 
@@ -89,11 +93,15 @@ impl Context {
     /// delivered the message.
     #[cfg(any(feature = "entities", feature = "store"))]
     pub(crate) fn handling(&self) -> Option<&Arc<dyn CompletionCallback>> {
-        self.reply.as_ref()?.callback()
+        self.handling.as_ref()
     }
 
     /// Reports to the waiting caller or service whether the message was handled.
     pub(in crate::node::actor) fn report_outcome(&mut self, is_handled: bool) {
+        #[cfg(any(feature = "entities", feature = "store"))]
+        {
+            self.handling = None;
+        }
         match self.reply.take() {
             Some(reply) if is_handled => reply.confirm(),
             Some(reply) if reply.callback().is_some() => reply.fail(Reason::ActorStopped),

@@ -66,7 +66,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
 
     /// Creates a builder for actors of other frameworks, which must finish stopping before the next
     /// actor for the same key starts. The builder accepts no message types yet.
-    #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
+    #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor", feature = "tower"))]
     pub(crate) fn for_adapter<F>(
         node: &Node,
         kind: &str,
@@ -167,9 +167,8 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// Writes of different entities share a transaction. With [group commit](Self::group_commit),
     /// the default for a [`PersistentEntity`], queued messages for one entity also share a write.
     ///
-    /// With a database that all hosts share, the states outlive the hosts. A file store exists on
-    /// only one node, so all entities run on that node, and other nodes host no entities of the
-    /// kind.
+    /// With a database that all hosts share, the states outlive the hosts. A kind in a file has a
+    /// single host, which must call [`only_host`](Self::only_host) if it has seeds.
     ///
     /// The fields of a [custom actor](Node::entities) cannot be stored, so `start` refuses this
     /// option for such a kind; see [`persist_keys_in`](Self::persist_keys_in).
@@ -200,6 +199,22 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     pub fn in_memory(mut self) -> Self {
         self.options.persistence = Some(Persistence::Memory);
         self.options.store = None;
+        self
+    }
+
+    /// Declares that no other member hosts this kind, so that the kind may be stored in a file.
+    ///
+    /// A node needs the declaration if it has seeds other than itself, a source of seeds or a
+    /// members file. Without it, several nodes could each use their own file, and the cluster could
+    /// restart with an empty file. The option has no effect with any other store.
+    ///
+    /// While this node is down, messages to the entities wait. To run the same code on all members,
+    /// also restrict the kind to a [`role`](Self::role) that only one member has.
+    ///
+    /// A second host runs no entities. Its `start` fails with [`EntitiesError::SecondHost`] if it
+    /// already knows of the first host, or has met that host in an earlier run.
+    pub fn only_host(mut self) -> Self {
+        self.options.is_only_host = true;
         self
     }
 

@@ -18,6 +18,7 @@ use crate::service::entity::error::EntitiesError;
 use crate::service::entity::host::coordinator;
 use crate::service::entity::host::delivery::KnownHosts;
 use crate::service::entity::host::edit_inbox::EditInbox;
+use crate::service::entity::host::file_host::FileHost;
 use crate::service::entity::host::idempotent_inbox::IdempotentInbox;
 use crate::service::entity::host::inbox::InboxTarget;
 use crate::service::entity::host::kind::Kind;
@@ -55,6 +56,7 @@ pub(super) struct KindOptions {
     /// `None` until the program has chosen what is stored.
     pub(super) persistence: Option<Persistence>,
     pub(super) store: Option<Store>,
+    pub(super) is_only_host: bool,
     pub(super) takes_over_after: Option<Duration>,
     pub(super) takeover: Takeover,
     pub(super) is_remembered: bool,
@@ -105,6 +107,7 @@ impl KindOptions {
             from: None,
             persistence: None,
             store: None,
+            is_only_host: false,
             takes_over_after: None,
             takeover: Takeover::Quick,
             is_remembered: false,
@@ -187,6 +190,12 @@ impl KindOptions {
     ) -> Result<Arc<EntityRuntime>, EntitiesError> {
         let core = Arc::clone(self.node.core());
         let full_path = path.at(core.address())?;
+        let file_host = self.store.as_ref().and_then(|store| {
+            FileHost::new(core.address(), &kinds.cluster, store, self.is_only_host)
+        });
+        if let Some(file_host) = &file_host {
+            file_host.check(kind)?;
+        }
         let lease =
             self.store.as_ref().filter(|store| store.capabilities().is_shared).map(Store::leases);
         let inbox = self.take_inbox_options();
@@ -197,6 +206,7 @@ impl KindOptions {
         inbox.register(&core, &path, kind, &runtime)?;
 
         let stopped = core.tasks.interrupted.child_token();
+        kind.set_file_host(file_host);
         kind.host(&core, offer, has_file, Arc::clone(&runtime), stopped.clone().drop_guard());
         if runtime.dispatcher().is_some() {
             spawn_delivery(&core, kind, &runtime, stopped.clone());

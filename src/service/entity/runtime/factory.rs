@@ -2,7 +2,6 @@
 //! encoded.
 
 use std::any::Any;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -11,8 +10,6 @@ use super::turns::indexes::Index;
 use super::{ActorVtable, AnyActor, BoxFuture};
 use crate::codec::Encoding;
 use crate::codec::{CodecError, CodecFault, DecodeError, RemoteMessage, name_unreadable_field};
-use crate::diagnostic::{Code, Diagnostic, Subject, SubjectKind};
-use crate::event::brief;
 use crate::format::{self, KeptFields, State, Usage};
 use crate::node::core::Core;
 use crate::node::stateful::{Stateful, StatefulFn};
@@ -174,7 +171,7 @@ impl StateCodec {
             }),
             unpack: Box::new(move |core, stored| {
                 let State { value, kept, .. } =
-                    load_state::<S>(core, &stored.wire_name, &stored.payload)?;
+                    format::decode_state::<S>(&core.registry, &stored.wire_name, &stored.payload)?;
                 Ok(AnyActor::new(new(value)).keeping(kept))
             }),
             encode_stored: Box::new(move |actor, core| {
@@ -212,31 +209,6 @@ fn check_stored<S: RemoteMessage>(
         (DecodeError::Codec(error), Some(state)) => name_unreadable_field(error, state).into(),
         (error, _) => error,
     })
-}
-
-/// Decodes a state that this node may write back, and reports the fields that it would then delete.
-pub(crate) fn load_state<S: RemoteMessage>(
-    core: &Core,
-    format: &str,
-    bytes: &[u8],
-) -> Result<State<S>, DecodeError> {
-    let state = format::decode_state::<S>(&core.registry, format, bytes)?;
-    if !state.dropped.is_empty() {
-        let message = "a state has fields that this build does not know, and its next commit \
-            deletes them; declare `evolve` to refuse such states, and `ignore` for the fields that \
-            were removed";
-        report_dropped(core, format, &state.dropped, message);
-    }
-    Ok(state)
-}
-
-#[cold]
-pub(crate) fn report_dropped(core: &Core, format: &str, paths: &BTreeSet<String>, message: &str) {
-    let subject = Subject::new(SubjectKind::Message, format::wire_name(format));
-    let detail =
-        brief(format_args!("`{}`", Vec::from_iter(paths.iter().cloned()).join("`, `")), 256);
-    let diagnostic = Diagnostic::new(Code::MessageFieldsDropped, subject, message);
-    core.diagnostics().report(diagnostic.with_detail(detail));
 }
 
 /// Adds an actor's kept fields to its state in a handoff. An older version or another codec has

@@ -12,7 +12,6 @@ use crate::node::diagnostics::check_round_trip;
 use crate::node::{Context, EffectError};
 use crate::service::entity::pdu::rows::sealed::Encode;
 use crate::service::entity::pdu::rows::{MAX_ID_BYTES, RowId, RowRange, Span};
-use crate::service::entity::runtime::factory::report_dropped;
 use crate::service::entity::storage::collections::{DeclaredCollection, RowView, UnknownFields};
 use crate::store::collections::RowChange;
 use crate::store::{EncodedState, WriteOp};
@@ -136,9 +135,10 @@ impl<I: RowId, V: RemoteMessage> Rows<'_, I, V> {
         // Boxed, because the size of a handler's future is paid for with each message.
         let page = Box::pin(view.read(view.current_turn(), collection, range, own)).await?;
         let decode = |id: &[u8], (format, bytes): EncodedState| -> Result<V, DecodeError> {
-            let State { value, kept, dropped } =
+            let State { value, kept, .. } =
                 format::decode_state(&self.cx.core().registry, &format, &bytes)?;
-            if kept.is_some() || !dropped.is_empty() {
+            if kept.is_some() {
+                let dropped = std::collections::BTreeSet::new();
                 view.remember(&collection.name, id, UnknownFields { kept, dropped });
             }
             Ok(value)
@@ -193,10 +193,5 @@ fn encode<V: RemoteMessage>(
     check_round_trip(value, codec, V::MANIFEST, &bytes).map_err(EffectError::Undecodable)?;
     let kept = unknown.as_ref().and_then(|unknown| unknown.kept.as_ref());
     let (format, bytes) = format::encode_state::<V>((codec, bytes), kept)?;
-    if let Some(unknown) = unknown.filter(|unknown| !unknown.dropped.is_empty()) {
-        let message = "a row had fields that this build does not know, and `put` deletes them; \
-            declare `evolve` to refuse such rows, and `ignore` for the fields that were removed";
-        report_dropped(core, &format, &unknown.dropped, message);
-    }
     Ok((format, bytes))
 }
