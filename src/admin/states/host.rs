@@ -4,7 +4,6 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::de::IgnoredAny;
 use tokio::time::{sleep, timeout};
 
 use super::replacement::Replacement;
@@ -199,15 +198,9 @@ fn query_of(filter: &StateFilter) -> Result<Query, String> {
 }
 
 fn text_of(state: &Encoded) -> StateText {
-    // The text of JSON is kept, because parsing would round large numbers and reorder fields.
-    let json = if state.wire_name.starts_with("json:") {
-        let text = String::from_utf8(state.payload.clone()).ok();
-        text.filter(|text| serde_json::from_str::<IgnoredAny>(text).is_ok())
-    } else {
-        // JSON has no NaN and no infinity.
-        let is_valid_input = |text: &String| encode_primitive(&state.wire_name, text).is_ok();
-        state.to_json().map(|value| value.to_string()).filter(is_valid_input)
-    };
+    // JSON has no NaN and no infinity.
+    let is_valid_input = |text: &String| encode_primitive(&state.wire_name, text).is_ok();
+    let json = state.to_json().filter(is_valid_input);
     json.map_or_else(|| StateText::Hex(hex::encode(&state.payload)), StateText::Json)
 }
 

@@ -77,7 +77,9 @@ impl Replacement<'_> {
             return Ok(Encoded { wire_name, payload: text.into() });
         }
         let no_json = || format!("`{wire_name}` has no JSON codec; give the state in hex");
-        let payload = encode_primitive(&wire_name, &text).map_err(invalid)?.ok_or_else(no_json)?;
+        let payload = encode_primitive(&wire_name, &text);
+        let payload = payload.map_err(|fault| format!("the new state is invalid: {fault}"))?;
+        let payload = payload.ok_or_else(no_json)?;
         Ok(Encoded { wire_name, payload })
     }
 

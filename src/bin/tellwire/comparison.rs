@@ -7,6 +7,7 @@ use tellwire::admin::{MessageKind, RecordedMessage};
 use tellwire::node::{AskError, Encoded, TellError};
 
 use crate::error::CliError;
+use crate::json_text::{compact, comparable};
 use crate::output::{json, line};
 use crate::recording_file::format_message;
 
@@ -186,7 +187,8 @@ impl Outcome {
             // Replies are also compared as JSON values, because the fields of an object are
             // unordered.
             (Self::Reply(one), Self::Reply(other)) => {
-                one == other || one.to_json().is_some_and(|value| Some(value) == other.to_json())
+                let value = |reply: &Encoded| comparable(&reply.to_json()?);
+                one == other || value(one).is_some_and(|one| Some(one) == value(other))
             }
             (Self::Failure(one), Self::Failure(other)) => one == other,
             _ => false,
@@ -207,7 +209,7 @@ fn format_payload(message: &Encoded) -> String {
         let hex = hex::encode(&message.payload[..message.payload.len().min(MAX_HEX_BYTES)]);
         format!("{hex} ({} bytes of {})", message.payload.len(), message.wire_name)
     };
-    message.to_json().map_or_else(bytes, |value| value.to_string())
+    message.to_json().map_or_else(bytes, |text| compact(&text))
 }
 
 fn encoded(message: &RecordedMessage) -> Encoded {

@@ -1,5 +1,7 @@
 //! Formats JSON without parsing it, because parsing would round large numbers and reorder fields.
 
+use serde_json::Value;
+
 use crate::output::escape;
 
 /// Returns valid JSON on a single line.
@@ -28,12 +30,29 @@ pub(crate) fn indented(json: &str) -> String {
     text
 }
 
-/// Splits JSON into strings and single characters, and drops the whitespace between them.
+/// Parses JSON for a comparison. An integer that parsing could round becomes an object with its
+/// digits.
+pub(crate) fn comparable(json: &str) -> Option<Value> {
+    let protect = |token: String| {
+        let digits = token.trim_start_matches('-');
+        let is_long = digits.len() > 18 && digits.bytes().all(|byte| byte.is_ascii_digit());
+        if is_long { format!(r#"{{"\u0000":"{token}"}}"#) } else { token }
+    };
+    serde_json::from_str(&tokens(json).map(protect).collect::<String>()).ok()
+}
+
+/// Splits JSON into strings, numbers, keywords and punctuation, and drops the whitespace.
 fn tokens(json: &str) -> impl Iterator<Item = String> {
-    let mut letters = json.chars();
+    let mut letters = json.chars().peekable();
     std::iter::from_fn(move || {
         let first = letters.find(|letter| !letter.is_whitespace())?;
-        Some(if first == '"' { rest_of_string(&mut letters) } else { first.into() })
+        if first == '"' {
+            return Some(rest_of_string(&mut letters));
+        }
+        let is_word = |letter: &char| letter.is_ascii_alphanumeric() || "+-.".contains(*letter);
+        let mut token = String::from(first);
+        token.extend(std::iter::from_fn(|| letters.next_if(|it| is_word(&first) && is_word(it))));
+        Some(token)
     })
 }
 
@@ -65,6 +84,14 @@ const MAX_INDENT: usize = 32;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn comparison_ignores_the_order_of_fields_but_no_digit() {
+        let long = u128::MAX;
+        let value = comparable(&format!(r#"{{"a": -1.5e3, "b": {long}}}"#)).unwrap();
+        assert_eq!(comparable(&format!(r#"{{"b":{long},"a":-1500.0}}"#)).unwrap(), value);
+        assert_ne!(comparable(&format!(r#"{{"b":{},"a":-1500.0}}"#, long - 1)).unwrap(), value);
+    }
 
     #[test]
     fn layout_changes_no_value() {

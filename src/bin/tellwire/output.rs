@@ -6,6 +6,7 @@ use serde::Serialize;
 use tellwire::event::OneLine;
 
 use crate::error::CliError;
+use crate::json_text::compact;
 
 /// Prints a line, escaped so that untrusted text can neither start another line nor control the
 /// terminal.
@@ -27,16 +28,7 @@ pub(crate) fn notice(text: &str) {
 /// Prints a JSON document on a single line.
 pub(crate) fn json(document: &impl Serialize) -> Result<(), CliError> {
     let text = serde_json::to_string(document).map_err(CliError::usage)?;
-    // JSON leaves some terminal control characters unescaped.
-    let mut line = String::with_capacity(text.len());
-    for letter in text.chars() {
-        if letter.is_control() {
-            line += &format!("\\u{:04x}", u32::from(letter))
-        } else {
-            line.push(letter)
-        }
-    }
-    Ok(writeln!(io::stdout(), "{line}")?)
+    Ok(writeln!(io::stdout(), "{}", compact(&text))?)
 }
 
 /// Prints a table. A heading that starts with `>` marks a numeric column, which is right-aligned.

@@ -10,6 +10,7 @@ use tellwire::node::Encoded;
 use tellwire_proto::config::decode_text;
 
 use crate::error::CliError;
+use crate::json_text::compact;
 use crate::output::{format_time, json, line};
 
 /// The parsed contents of a recording file.
@@ -138,7 +139,7 @@ fn content(message: &RecordedMessage) -> Option<String> {
         return Some(text.clone());
     }
     let wire_name = message.wire_name.clone()?;
-    Encoded { wire_name, payload: message.payload()? }.to_json().map(|value| value.to_string())
+    Encoded { wire_name, payload: message.payload()? }.to_json().as_deref().map(compact)
 }
 
 /// Creates a file that only its owner can read, because payloads may contain user data.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::value::RawValue;
 use tellwire::RemoteRef;
 use tellwire::admin::entity_at;
-use tellwire::codec::{Bincode, Codec, RemoteMessage};
+use tellwire::codec::{Bincode, Codec, RemoteMessage, json};
 use tellwire::node::{AskError, Encoded, Observed};
 use tellwire_proto::config::decode_text;
 use tokio::time::timeout;
@@ -14,7 +14,8 @@ use tokio::time::timeout;
 use crate::arguments::MessageArgs;
 use crate::connection::Connection;
 use crate::error::CliError;
-use crate::output::{json, lines, notice};
+use crate::json_text::{compact, indented};
+use crate::output::{lines, notice};
 
 pub(crate) async fn tell(connection: &Connection, args: &MessageArgs) -> Result<(), CliError> {
     let actor = resolve_actor(connection, args)?;
@@ -65,12 +66,8 @@ pub(crate) async fn ask(
             error => error,
         }
     })?;
-    let Some(value) = reply.to_json() else { return Err(non_json_reply_error(&reply)) };
-    if as_json {
-        json(&value)
-    } else {
-        lines(&serde_json::to_string_pretty(&value).map_err(CliError::usage)?)
-    }
+    let Some(text) = reply.to_json() else { return Err(non_json_reply_error(&reply)) };
+    lines(&if as_json { compact(&text) } else { indented(&text) })
 }
 
 /// Warns if the node's type ignores a key of the message. The message is sent in any case, because
@@ -111,7 +108,7 @@ fn encode(args: &MessageArgs) -> Result<(String, Vec<u8>), CliError> {
     macro_rules! encode_primitive {
         ($($type:ty),*) => {
             $(if manifest == stringify!($type) {
-                let value = serde_json::from_str(message.get());
+                let value = json::decode(message.get().as_bytes());
                 let value: $type = value.map_err(CliError::usage)?;
                 let mut bytes = Vec::new();
                 tellwire::codec::encode(&value, &mut bytes).map_err(CliError::usage)?;
