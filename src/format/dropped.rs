@@ -1,49 +1,79 @@
-//! Finds the fields that a codec with names drops, because this build does not know them.
+//! Checks for the fields that a codec with names drops, because this build does not know them.
+//!
+//! Each check follows the decoding of its value on the same thread, and does nothing unless the
+//! guard has seen the type skip or buffer a part of the value.
 
-use std::collections::BTreeSet;
+use super::{LocalTypes, Usage, descriptor};
+use crate::codec::format::FieldCheck;
+use crate::codec::guard::take_skipped;
+use crate::codec::{
+    CodecEntry, CodecFault, CodecRegistry, DecodeError, RemoteMessage, decode_reply,
+};
 
-use super::{Decoded, LocalTypes, Usage, decode_for, descriptor};
-use crate::codec::guard::watch_ignored;
-use crate::codec::{CodecRegistry, DecodeError, RemoteMessage, decode_stored, encode_stored};
+/// The check of the messages of a type with `evolve`, in a codec with names.
+#[derive(Clone, Copy)]
+pub(crate) struct MessageCheck(fn(&CodecEntry) -> Option<FieldCheck>);
 
-/// Like [`decode_for`], but also returns the paths of the dropped fields that `ignore` does not
-/// list.
-pub(crate) fn decode_watching<M: RemoteMessage>(
-    usage: Usage,
-    registry: &CodecRegistry,
-    format: &str,
-    bytes: &[u8],
-) -> Result<(Decoded<M>, BTreeSet<String>), DecodeError> {
-    let (decoded, mut dropped) = watch_ignored(|| decode_for::<M>(usage, registry, format, bytes));
-    let decoded = decoded?;
-    if !dropped.is_empty() {
-        let local = LocalTypes { registry, own: &[descriptor::<M>()] };
-        remove_ignored(local, usage, format, &mut dropped);
+impl MessageCheck {
+    /// Returns `None` if the messages that `entry` decodes as an `M` need no check.
+    pub(crate) fn new<M: RemoteMessage>(entry: &CodecEntry) -> Option<Self> {
+        let check = Self(|entry| {
+            FieldCheck::of_evolving(descriptor::<M>(), Some(entry), &entry.wire_name())
+        });
+        check.0(entry).map(|_| check)
     }
-    if !dropped.is_empty() {
-        dropped = &dropped - &written_but_not_read(&decoded.value);
-    }
-    Ok((decoded, dropped))
-}
 
-fn remove_ignored(
-    local: LocalTypes<'_>,
-    usage: Usage,
-    format: &str,
-    dropped: &mut BTreeSet<String>,
-) {
-    for descriptor in local.types_of(format) {
-        let configured = local.registry.ignored_fields(descriptor.manifest);
-        let configured = configured.filter(|_| usage == Usage::State);
-        for path in descriptor.evolution.ignored.iter().copied().chain(configured) {
-            dropped.remove(path.trim());
+    /// Checks the message that `entry` has just decoded.
+    pub(crate) fn apply(self, entry: &CodecEntry, bytes: &[u8]) -> Result<(), Box<CodecFault>> {
+        let check = take_skipped().then(|| self.0(entry)).flatten();
+        match check.map(|check| check.apply(bytes)) {
+            Some(Err(DecodeError::Codec(error))) => Err(Box::new(error.fault().clone())),
+            _ => Ok(()),
         }
     }
 }
 
-/// Returns the fields that the type drops from its own encoding, such as computed fields.
-fn written_but_not_read<M: RemoteMessage>(value: &M) -> BTreeSet<String> {
-    let mut bytes = Vec::new();
-    let Ok(codec) = encode_stored(value, &mut bytes) else { return BTreeSet::new() };
-    watch_ignored(|| decode_stored::<M>(codec, &bytes)).1
+/// Like [`decode_reply`], but refuses a renamed field if this build declares `evolve`.
+#[inline]
+pub(crate) fn decode_message<M: RemoteMessage>(
+    found: Option<&'static CodecEntry>,
+    wire_name: &str,
+    bytes: &[u8],
+) -> Result<M, DecodeError> {
+    let message = decode_reply(found, wire_name, bytes);
+    if message.is_ok() && take_skipped() {
+        if let Some(check) = FieldCheck::of_evolving(descriptor::<M>(), found, wire_name) {
+            check.apply(bytes)?;
+        }
+    }
+    message
+}
+
+/// Like [`decode`](super::decode), but also finds out whether a codec with names drops a field.
+#[cfg(any(feature = "entities", feature = "store"))]
+pub(crate) fn decode_watching<M: RemoteMessage>(
+    _: Usage,
+    registry: &CodecRegistry,
+    format: &str,
+    bytes: &[u8],
+) -> Result<(super::Decoded<M>, Vec<()>), DecodeError> {
+    let mut decoded = super::decode_unchecked(Usage::Stored, registry, format, bytes)?;
+    let check = pending_check::<M>(Usage::Stored, registry, format);
+    if let Some(check) = check.filter(|check| check.has_unknown(bytes)) {
+        check.apply(bytes)?;
+        decoded.has_dropped = true;
+    }
+    Ok((decoded, Vec::new()))
+}
+
+/// Returns the check for the value that this thread has just decoded, if it needs one.
+#[inline]
+pub(super) fn pending_check<M: RemoteMessage>(
+    usage: Usage,
+    registry: &CodecRegistry,
+    format: &str,
+) -> Option<FieldCheck> {
+    let check =
+        || FieldCheck::new(LocalTypes { registry, own: &[descriptor::<M>()] }, format, usage);
+    take_skipped().then(check).flatten()
 }

@@ -37,7 +37,8 @@ use serde::de::{
 };
 
 #[doc(hidden)]
-pub use self::ignored::watch_ignored;
+pub use self::ignored::take_skipped;
+pub(super) use self::ignored::watch_ignored;
 use self::location::ErrorLocation;
 use super::{CodecFault, shorten};
 
@@ -398,7 +399,6 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Guarded<'_, D> {
     type Error = D::Error;
 
     forward_deserialize! { OPEN:
-        deserialize_any()
         deserialize_bool() deserialize_char() deserialize_f32() deserialize_f64()
         deserialize_i8() deserialize_i16() deserialize_i32() deserialize_i64() deserialize_i128()
         deserialize_u8() deserialize_u16() deserialize_u32() deserialize_u64() deserialize_u128()
@@ -415,6 +415,13 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Guarded<'_, D> {
     forward_deserialize! { NAME: deserialize_identifier() }
 
     forward_named! { FIXED: deserialize_struct OPEN: deserialize_enum }
+
+    #[inline(always)]
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
+        let Self { inner, level } = self;
+        ignored::report_buffered();
+        inner.deserialize_any(GuardedVisitor::<V, OPEN> { visitor, level })
+    }
 
     #[inline(always)]
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {

@@ -29,9 +29,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use self::reserve::Reserve;
-use crate::codec::{CodecEntry, DecodeError, RemoteMessage, decode_reply};
+use crate::codec::{CodecEntry, DecodeError, RemoteMessage};
 use crate::event::Reason;
-use crate::format::Described;
+use crate::format::{Described, decode_message};
 #[cfg(any(feature = "admin", feature = "entities"))]
 use crate::node::ask::unanswered::UnresponsiveActor;
 use crate::node::ask::unanswered::{Unanswered, is_service};
@@ -83,7 +83,7 @@ impl<'a> EncodedReply<'a> {
     pub(crate) fn decode<R: RemoteMessage>(self) -> Result<R, DecodeError> {
         match self.described.filter(|described| !described.is_plain(self.codec)) {
             Some(described) => described.decode(self.payload),
-            None => decode_reply(self.codec, self.wire_name, self.payload),
+            None => decode_message(self.codec, self.wire_name, self.payload),
         }
     }
 

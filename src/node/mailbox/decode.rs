@@ -4,6 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::codec::{CodecEntry, CodecError, CodecFault, Decode};
 use crate::event::Reason;
+use crate::format::MessageCheck;
 use crate::node::mailbox::rejected::Rejected;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::mailbox::{Delivery, Envelope};
@@ -13,11 +14,34 @@ pub(crate) trait Convert<M, T>: Fn(M) -> T + Clone + Send + Sync + 'static {}
 
 impl<M, T, F: Fn(M) -> T + Clone + Send + Sync + 'static> Convert<M, T> for F {}
 
+/// The decoding function of a route, and the check of the fields if its messages need one.
+pub(super) struct Decoder<M> {
+    pub(super) from_bytes: Decode<M>,
+    pub(super) check: Option<MessageCheck>,
+}
+
+impl<M> Decoder<M> {
+    #[inline]
+    pub(super) fn decode(self, codec: &CodecEntry, bytes: &[u8]) -> Result<M, Box<CodecFault>> {
+        let Some(check) = self.check else { return (self.from_bytes)(bytes) };
+        let message = (self.from_bytes)(bytes)?;
+        check.apply(codec, bytes).map(|()| message)
+    }
+}
+
+impl<M> Clone for Decoder<M> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<M> Copy for Decoder<M> {}
+
 /// Decodes a message, and passes the message and its envelope to `consume`.
 #[inline]
 pub(super) fn decode_delivery<M, T>(
     codec: &'static CodecEntry,
-    from_bytes: Decode<M>,
+    decoder: Decoder<M>,
     convert: &impl Convert<M, T>,
     payload: &[u8],
     mut envelope: Envelope,
@@ -25,6 +49,7 @@ pub(super) fn decode_delivery<M, T>(
 ) -> Result<(), Rejected> {
     envelope.bytes = payload.len();
     let envelope_slot = &mut envelope;
+    let from_bytes = |bytes: &[u8]| decoder.decode(codec, bytes);
     let result = decode(codec, from_bytes, convert, payload, |message| {
         consume(Delivery::new(message, std::mem::take(envelope_slot)));
     });

@@ -18,8 +18,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::codec::{Codec, CodecEntry, CodecFault, Decode, RemoteMessage};
-use crate::node::mailbox::decode::{Convert, decode};
+use crate::codec::{Codec, CodecEntry, CodecFault, RemoteMessage};
+use crate::node::mailbox::decode::{Convert, Decoder, decode};
 use crate::node::mailbox::rejected::TellSource;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::mailbox::{Delivery, Envelope};
@@ -65,20 +65,19 @@ pub(crate) struct LazyDecoder<T> {
 type DecodeInto<T> = dyn Fn(&[u8], &mut Option<T>) -> Result<(), Box<DeliverError>> + Send + Sync;
 
 impl<T> LazyDecoder<T> {
-    /// Creates a decoder for a route's messages of type `M`. `from_bytes` is the decoding function
-    /// of the route's codec.
-    pub(crate) fn new<M: RemoteMessage>(
-        from_bytes: Decode<M>,
+    /// Creates a decoder for a route's messages of type `M`.
+    pub(super) fn new<M: RemoteMessage>(
+        decoder: Decoder<M>,
         convert: impl Convert<M, T>,
         source: Arc<TellSource>,
     ) -> Self {
         let codec = source.codec;
-        let decode = if codec.is_own_of::<M>() {
+        let decode = if codec.is_own_of::<M>() && decoder.check.is_none() {
             // Call the codec directly instead of through a function pointer, so that the compiler
             // can see the message's destination.
             decode_into(codec, |bytes| M::Codec::decode(bytes).map_err(Box::new), convert)
         } else {
-            decode_into(codec, from_bytes, convert)
+            decode_into(codec, move |bytes| decoder.decode(codec, bytes), convert)
         };
         Self { decode, source }
     }
@@ -381,7 +380,11 @@ mod tests {
         let origin = TellOrigin::new(&node.core().observers, node.core().peers.local());
         let decode = NUMBER.decoder::<Number>().unwrap();
         let source = TellSource { codec: &NUMBER, registered, origin, original: None };
-        Arc::new(LazyDecoder::new(decode, |number: Number| number, Arc::new(source)))
+        Arc::new(LazyDecoder::new(
+            Decoder { from_bytes: decode, check: None },
+            |number: Number| number,
+            Arc::new(source),
+        ))
     }
 
     fn encoded(number: u32) -> Vec<u8> {

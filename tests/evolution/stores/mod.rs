@@ -9,6 +9,7 @@ mod folds;
 mod host;
 mod kept_fields;
 mod named_codecs;
+mod named_fields;
 mod operator;
 mod rows;
 mod states;

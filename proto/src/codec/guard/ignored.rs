@@ -1,14 +1,21 @@
 //! Detects the fields that a type ignores, in codecs that name their fields.
 //!
 //! The guard reports every name and every ignored value to this module. Outside of
-//! [`watch_ignored`], a report costs one check of a thread-local flag.
+//! [`watch_ignored`], a report only accesses thread-local flags.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 
-/// Runs `decode`, and returns the paths of the fields that the type has ignored, such as
-/// `lines.discount`. serde hides such fields inside `flatten` and internally tagged enums.
-pub fn watch_ignored<T>(decode: impl FnOnce() -> T) -> (T, BTreeSet<String>) {
+/// What a type has ignored.
+pub(in crate::codec) struct Ignored {
+    /// The paths of the fields, such as `lines.discount`.
+    pub(in crate::codec) paths: BTreeSet<String>,
+    /// Whether further fields may be hidden, as inside `flatten` and internally tagged enums.
+    pub(in crate::codec) has_buffered: bool,
+}
+
+/// Runs `decode`, and returns what the type has ignored.
+pub(in crate::codec) fn watch_ignored<T>(decode: impl FnOnce() -> T) -> (T, Ignored) {
     /// Restores the previous watch, also after a panic.
     struct Restore(bool, Watch);
 
@@ -20,7 +27,24 @@ pub fn watch_ignored<T>(decode: impl FnOnce() -> T) -> (T, BTreeSet<String>) {
     }
 
     let _restore = Restore(IS_WATCHING.replace(true), WATCH.take());
-    (decode(), WATCH.take().ignored)
+    let decoded = decode();
+    let Watch { ignored: paths, has_buffered, .. } = WATCH.take();
+    (decoded, Ignored { paths, has_buffered })
+}
+
+/// Returns whether a type may have skipped a field on this thread since the previous call.
+#[inline]
+pub fn take_skipped() -> bool {
+    HAS_SKIPPED.replace(false)
+}
+
+/// Reports that the type reads a value of any shape, from which it may later drop fields.
+#[inline]
+pub(super) fn report_buffered() {
+    HAS_SKIPPED.set(true);
+    if IS_WATCHING.get() {
+        WATCH.with_borrow_mut(|watch| watch.has_buffered = true);
+    }
 }
 
 /// Reports the name of a field or variant, which has `levels_left` levels of nesting below it.
@@ -34,6 +58,7 @@ pub(super) fn report_name(name: &[u8], levels_left: usize) {
 /// Reports that the type ignores a value, which has `levels_left` levels of nesting below it.
 #[inline]
 pub(super) fn report_ignored(levels_left: usize) {
+    HAS_SKIPPED.set(true);
     if IS_WATCHING.get() {
         WATCH.with_borrow_mut(|watch| watch.ignore(levels_left));
     }
@@ -46,6 +71,7 @@ struct Watch {
     /// For each name in the path, its level and its offset.
     names: Vec<(usize, usize)>,
     ignored: BTreeSet<String>,
+    has_buffered: bool,
 }
 
 impl Watch {
@@ -72,6 +98,7 @@ impl Watch {
 }
 
 thread_local! {
+    static HAS_SKIPPED: Cell<bool> = const { Cell::new(false) };
     static IS_WATCHING: Cell<bool> = const { Cell::new(false) };
     static WATCH: RefCell<Watch> = RefCell::default();
 }

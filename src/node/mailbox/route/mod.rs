@@ -21,9 +21,10 @@ use self::encoded::EncodedRoute;
 pub(crate) use self::encoded::MAX_ENCODED;
 use crate::codec::{CodecEntry, Decode, RemoteMessage};
 use crate::event::Reason;
+use crate::format::MessageCheck;
 use crate::node::mailbox::backlog::{Backlog, PendingMessage};
 use crate::node::mailbox::bounded::MailboxSender;
-use crate::node::mailbox::decode::{Convert, decode, decode_delivery};
+use crate::node::mailbox::decode::{Convert, Decoder, decode, decode_delivery};
 use crate::node::mailbox::deferred::{self, DecodeJob, EncodedFrame};
 use crate::node::mailbox::directory::RegistrationState;
 use crate::node::mailbox::rejected::{Rejected, TellOrigin, TellSource};
@@ -223,7 +224,7 @@ impl<M: RemoteMessage, T: Send + 'static, F: Convert<M, T>> Acceptor for InboxAc
 
 pub(in crate::node::mailbox) struct TypedRoute<M, T, F> {
     codec: &'static CodecEntry,
-    decode: Decode<M>,
+    decode: Decoder<M>,
     convert: F,
     registered: Arc<RegistrationState>,
     /// The mailbox. The reference is weak, so that the mailbox is dropped with its registration
@@ -257,7 +258,8 @@ impl<M: 'static, T: Send + 'static, F: Convert<M, T>> Route for TypedRoute<M, T,
         let source = self.source.clone().or(envelope.source);
         let envelope = Envelope { source, ..envelope };
         let decode = move |payload: &[u8]| {
-            decode(codec, decoder, &convert, payload, |message| message).map_err(|error| *error)
+            let from_bytes = |bytes: &[u8]| decoder.decode(codec, bytes);
+            decode(codec, from_bytes, &convert, payload, |message| message).map_err(|error| *error)
         };
         deferred::defer(codec, mailbox, encoded, envelope, decode)
     }
@@ -307,8 +309,13 @@ impl<M: 'static, T: Send + 'static, F: Convert<M, T>> TypedRoute<M, T, F> {
         registered: &Arc<RegistrationState>,
         mailbox: Weak<dyn Mailbox<T>>,
         convert: F,
-    ) -> Option<Self> {
-        Some(Self::with_decoder(codec.decoder()?, codec, registered, mailbox, convert))
+    ) -> Option<Self>
+    where
+        M: RemoteMessage,
+    {
+        let mut route = Self::with_decoder(codec.decoder()?, codec, registered, mailbox, convert);
+        route.decode.check = MessageCheck::new::<M>(codec);
+        Some(route)
     }
 
     /// Creates a route that decodes messages with `decode`, regardless of the type that `codec`
@@ -322,7 +329,7 @@ impl<M: 'static, T: Send + 'static, F: Convert<M, T>> TypedRoute<M, T, F> {
     ) -> Self {
         Self {
             codec,
-            decode,
+            decode: Decoder { from_bytes: decode, check: None },
             convert,
             registered: Arc::clone(registered),
             mailbox,

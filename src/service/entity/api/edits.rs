@@ -20,8 +20,6 @@ use crate::service::entity::host::states::States;
 use crate::service::entity::pdu::Payload;
 use crate::service::entity::pdu::states::{Action, Versioned};
 use crate::service::entity::routing::reference::EntityRef;
-use crate::service::entity::runtime::factory::load_state;
-
 impl Entities {
     /// Changes the stored state of an entity between two of its turns, for a repair or a migration.
     ///
@@ -229,7 +227,7 @@ impl Editor {
         let rewrite = |core: &Core, stored: Option<&Payload>| {
             let stored = stored.ok_or(EditError::NotFound)?;
             stored.check_included()?;
-            let mut state = load_state(core, &stored.format, &stored.bytes.0)?;
+            let mut state = format::decode_state(&core.registry, &stored.format, &stored.bytes.0)?;
             change(&mut state.value);
             encode(core, &state.value, state.kept.as_ref())
         };

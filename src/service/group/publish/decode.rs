@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use super::item::{Formats, form_of};
-use crate::codec::{CodecEntry, CodecRegistry, DecodeError, RemoteMessage, decode_reply};
+use crate::codec::{CodecEntry, CodecRegistry, DecodeError, RemoteMessage};
 use crate::format::{self, Conversion, LocalTypes, Usage};
 use crate::node::Encoded;
 
@@ -12,6 +12,8 @@ pub(in crate::service::group) struct Decoder<T> {
     preferred: Option<Box<str>>,
     plan: fn(&CodecRegistry, &str) -> Plan,
     decode: fn(&Form, Cow<'_, [u8]>) -> Result<T, DecodeError>,
+    /// Combines the forms of an item. Without this function, the first readable form is used.
+    merge: Option<fn(&mut T, T)>,
     /// The forms of the most recent types, with the current type first.
     recent: Vec<(Formats, Vec<Form>)>,
 }
@@ -29,21 +31,24 @@ impl<M: RemoteMessage> Decoder<M> {
     pub(super) fn typed() -> Self {
         Self {
             preferred: None,
+            merge: None,
             plan: |registry, format| format::plan::<M>(Usage::Message, registry, format),
-            decode: |form, payload| decode_reply(form.codec, &form.wire_name, &payload),
+            decode: |form, payload| format::decode_message(form.codec, &form.wire_name, &payload),
             recent: Vec::new(),
         }
     }
 }
 
-impl Decoder<Encoded> {
+impl Decoder<Vec<Encoded>> {
     pub(in crate::service::group) fn encoded(preferred: &str) -> Self {
         Self {
             preferred: Some(preferred.into()),
             plan: |registry, format| LocalTypes::registered(registry).plan(format, Usage::Message),
             decode: |form, payload| {
-                Ok(Encoded { wire_name: form.wire_name.to_string(), payload: payload.into_owned() })
+                let wire_name = form.wire_name.to_string();
+                Ok(vec![Encoded { wire_name, payload: payload.into_owned() }])
             },
+            merge: Some(|forms, more| forms.extend(more)),
             recent: Vec::new(),
         }
     }
@@ -64,16 +69,21 @@ impl<T> Decoder<T> {
     /// Decodes an item. The error is that of the first form, or `None` if the item has no form.
     pub(super) fn decode(&self, item: &[u8]) -> Result<T, Option<DecodeError>> {
         let mut failure = None;
+        let mut merged = None;
         for form in self.recent.first().into_iter().flat_map(|(_, forms)| forms) {
             let Some(payload) = form_of(item, form.index) else { continue };
             let plan = form.plan.as_ref().map_err(Clone::clone);
             let payload = plan.and_then(|conversion| format::convert(conversion.as_ref(), payload));
             match payload.and_then(|payload| (self.decode)(form, payload)) {
-                Ok(message) => return Ok(message),
+                Ok(message) => match (self.merge, &mut merged) {
+                    (None, _) => return Ok(message),
+                    (Some(merge), Some(merged)) => merge(merged, message),
+                    (Some(_), None) => merged = Some(message),
+                },
                 Err(error) => _ = failure.get_or_insert(error),
             }
         }
-        Err(failure)
+        merged.ok_or(failure)
     }
 
     fn forms(&self, registry: &CodecRegistry, formats: &Formats) -> Vec<Form> {

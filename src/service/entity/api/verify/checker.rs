@@ -131,15 +131,11 @@ impl Checker {
 
     fn record(&mut self, place: Place<'_>, format: &str, result: Option<Result<Remarks, Problem>>) {
         match result {
-            Some(Ok(Remarks { undescribed, dropped, guesses })) => {
+            Some(Ok(Remarks { undescribed })) => {
                 let count = self.count(place.role, format);
                 count.decoded += 1;
                 count.without_layout += u64::from(!undescribed.is_empty());
                 count.earlier.extend(undescribed);
-                let room = MAX_DROPPED_FIELDS.saturating_sub(count.dropped_fields.len());
-                count.dropped_fields.extend(dropped.into_iter().take(room));
-                let room = MAX_GUESSES.saturating_sub(count.guesses.len());
-                count.guesses.extend(guesses.into_iter().take(room));
             }
             Some(Err(problem)) => self.fail(place, format, problem),
             None => self.count(place.role, format).unchecked += 1,
@@ -177,8 +173,6 @@ impl Checker {
                     unchecked: 0,
                     without_layout: 0,
                     earlier: BTreeSet::new(),
-                    dropped_fields: BTreeSet::new(),
-                    guesses: BTreeSet::new(),
                 },
             );
             index
@@ -189,7 +183,3 @@ impl Checker {
 
 /// The limit applies per type, so that one broken type does not hide the keys of another.
 const MAX_FAILURES_PER_TYPE: u64 = 10;
-/// The maximum number of unknown fields that are listed for a type.
-const MAX_DROPPED_FIELDS: usize = 100;
-/// The maximum number of guesses that are listed for a type.
-const MAX_GUESSES: usize = 100;

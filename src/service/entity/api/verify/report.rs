@@ -55,11 +55,6 @@ pub struct TypeCount {
     /// format to its registration as `earlier`. A format is right only if the type has not changed
     /// since the values were written.
     pub earlier: BTreeSet<String>,
-    /// The paths of up to 100 fields that the states have, but that this build does not know. The
-    /// next commit of a state deletes them.
-    pub dropped_fields: BTreeSet<String>,
-    /// Up to 100 assumptions with which the values were decoded, such as that a field was renamed.
-    pub guesses: BTreeSet<String>,
 }
 
 /// A stored value that this build cannot decode or index.
@@ -195,11 +190,6 @@ impl fmt::Display for TypeCount {
                  unchanged since they were written:"
             )?;
             self.earlier.iter().try_for_each(|it| write!(f, "\n      earlier = \"{it}\""))?;
-        }
-        self.guesses.iter().try_for_each(|guess| write!(f, "\n    guess: {}", OneLine(guess)))?;
-        if !self.dropped_fields.is_empty() {
-            f.write_str("\n    unknown fields, which the next commit deletes:")?;
-            self.dropped_fields.iter().try_for_each(|path| write!(f, " `{}`", OneLine(path)))?;
         }
         Ok(())
     }

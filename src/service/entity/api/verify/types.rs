@@ -1,7 +1,6 @@
 //! Decodes one stored value as a host would, and evaluates the indexes of a state.
 
 use std::any::Any;
-use std::collections::BTreeSet;
 use std::slice;
 
 use super::report::{StoredRole, VerifyFault};
@@ -66,20 +65,14 @@ type Decode =
 pub(super) struct Remarks {
     /// This build's formats of the types that the value was stored without a layout of.
     pub(super) undescribed: Vec<String>,
-    /// The unknown fields that the next commit of a state deletes.
-    pub(super) dropped: BTreeSet<String>,
-    /// What the reader has assumed without knowing it.
-    pub(super) guesses: Vec<String>,
 }
 
 impl Remarks {
     /// Returns the remarks that follow from the format alone.
-    fn of(local: LocalTypes<'_>, role: StoredRole, format: &str) -> Self {
+    fn of(local: LocalTypes<'_>, format: &str) -> Self {
         let undescribed = local.undescribed(format);
         Self {
             undescribed: undescribed.iter().map(|own| without_exact(own).into_owned()).collect(),
-            dropped: BTreeSet::new(),
-            guesses: local.guesses(format, usage(role)),
         }
     }
 }
@@ -197,7 +190,7 @@ pub(super) fn check_untyped(
     match format::to_local(usage(role), registry, format, bytes) {
         Ok(bytes) => {
             let result = check(format::wire_name(format), &bytes).into_result()?;
-            Some(result.map(|()| Remarks::of(LocalTypes::registered(registry), role, format)))
+            Some(result.map(|()| Remarks::of(LocalTypes::registered(registry), format)))
         }
         Err(error) => Some(Err(error.into())),
     }
@@ -224,17 +217,13 @@ pub(super) fn decode<M: RemoteMessage>(
     if is_other_type && matches!(role, StoredRole::Message | StoredRole::Continuation) {
         return Err(VerifyFault::UnknownType.into());
     }
-    let decoded = if is_written_back(role) {
-        format::decode_state::<M>(registry, format, bytes).map(|state| (state.value, state.dropped))
-    } else {
-        format::decode::<M>(registry, format, bytes).map(|value| (value, BTreeSet::new()))
-    };
-    let (value, dropped) = decoded.map_err(|error| match error {
+    let decoded = format::decode_for::<M>(usage(role), registry, format, bytes);
+    let decoded = decoded.map_err(|error| match error {
         DecodeError::Codec(_) if is_other_type => VerifyFault::UnknownType.into(),
         error => Problem::from(error),
     })?;
     let local = LocalTypes { registry, own: &[format::descriptor::<M>()] };
     let is_own = format::is_own::<M>(format);
-    let remarks = if is_own { Remarks::default() } else { Remarks::of(local, role, format) };
-    Ok((Box::new(value), Remarks { dropped, ..remarks }))
+    let remarks = if is_own { Remarks::default() } else { Remarks::of(local, format) };
+    Ok((Box::new(decoded.value), remarks))
 }

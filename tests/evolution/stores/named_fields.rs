@@ -1,0 +1,337 @@
+//! Which fields count as unknown or missing in JSON, MessagePack and CBOR.
+
+use std::cell::Cell;
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+use fastrand::Rng;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::{Map, Value, json};
+use tellwire::codec::format::{Descriptor, Evolution, LocalTypes, Usage};
+use tellwire::codec::{Codec, CodecRegistry, RemoteMessage};
+use tellwire_cbor::Cbor;
+use tellwire_json::Json;
+use tellwire_messagepack::MessagePack;
+
+#[derive(Serialize, Deserialize)]
+struct Document {
+    plain: Leaf,
+    list: Vec<Tagged>,
+    set: HashSet<Tagged>,
+    map: HashMap<String, Tagged>,
+    adjacent: Adjacent,
+    untagged: Untagged,
+    flat: Flat,
+    open: Open,
+    any: Value,
+}
+
+#[derive(PartialEq, Eq, Hash, Serialize, Deserialize)]
+struct Leaf {
+    id: u64,
+    #[serde(alias = "old")]
+    aliased: String,
+    optional: Option<u8>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    sparse: Vec<u8>,
+    #[serde(default, skip_serializing)]
+    legacy: bool,
+    #[serde(skip_deserializing)]
+    computed: BTreeMap<String, u8>,
+}
+
+#[derive(PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(tag = "type")]
+enum Tagged {
+    Leaf(Leaf),
+    Nested {
+        #[serde(alias = "former")]
+        inner: Leaf,
+    },
+    /// Knows the name that is unknown everywhere else.
+    Extra {
+        extra: u8,
+    },
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "type", content = "content")]
+enum Adjacent {
+    Leaf(Leaf),
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum Untagged {
+    Number(u8),
+    Leaf(Leaf),
+}
+
+#[derive(Serialize, Deserialize)]
+struct Flat {
+    name: String,
+    #[serde(flatten)]
+    leaf: Leaf,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Open {
+    name: String,
+    #[serde(flatten)]
+    rest: HashMap<String, Value>,
+}
+
+/// Writes documents as other builds would, and knows what it has put into them.
+struct Writer {
+    rng: Rng,
+    has_unknown: bool,
+    has_renamed: bool,
+}
+
+impl Writer {
+    fn document(&mut self) -> Value {
+        json!({
+            "plain": self.leaf(),
+            "list": [self.tagged(), self.tagged()],
+            "set": [self.tagged(), self.tagged(), self.tagged()],
+            "map": { "a": self.tagged(), "b\"é": self.tagged() },
+            "adjacent": { "type": "Leaf", "content": self.leaf() },
+            "untagged": self.leaf(),
+            "flat": merge(json!({ "name": "n" }), self.leaf()),
+            "open": { "name": "n", "extra": self.any(2) },
+            "any": self.any(3),
+        })
+    }
+
+    fn tagged(&mut self) -> Value {
+        match self.rng.u8(..3) {
+            0 => merge(json!({ "type": "Leaf" }), self.leaf()),
+            1 if self.rng.bool() => json!({ "type": "Nested", "inner": self.leaf() }),
+            1 => json!({ "type": "Nested", "former": self.leaf() }),
+            _ => json!({ "type": "Extra", "extra": self.rng.u8(..) }),
+        }
+    }
+
+    fn leaf(&mut self) -> Value {
+        let mut leaf = json!({ "id": self.rng.u64(..), "computed": {} });
+        leaf[if self.is_rare() { "old" } else { "aliased" }] = json!("text");
+        for (name, value) in [("sparse", json!([])), ("legacy", json!(true))] {
+            if self.is_rare() {
+                leaf[name] = value;
+            }
+        }
+        if self.is_rare() {
+            leaf["computed"] = json!({ "sum": 1 });
+        }
+        let is_missing = self.rng.u8(..3) == 0;
+        if !is_missing {
+            leaf["optional"] = json!(self.rng.bool().then_some(7));
+        }
+        if self.is_rare() {
+            leaf["extra"] = self.any(2);
+            self.has_unknown |= !leaf["extra"].is_null();
+            self.has_renamed |= !leaf["extra"].is_null() && is_missing;
+        }
+        leaf
+    }
+
+    fn any(&mut self, depth: u8) -> Value {
+        match self.rng.u8(..if depth == 0 { 5 } else { 7 }) {
+            0 => Value::Null,
+            1 => json!(self.rng.bool()),
+            2 => json!(self.rng.i64(..) >> self.rng.u8(..64)),
+            3 => json!(0.5),
+            4 => json!("]}\"\\".repeat(self.rng.usize(..80))),
+            5 => (0..self.rng.u8(..20)).map(|_| self.any(0)).collect(),
+            _ => json!({ "key": self.any(depth - 1), "id": self.any(depth - 1) }),
+        }
+    }
+
+    fn is_rare(&mut self) -> bool {
+        self.rng.u8(..10) == 0
+    }
+}
+
+#[test]
+fn document_is_refused_exactly_if_it_has_an_unknown_or_renamed_field() {
+    for seed in 0..300 {
+        let mut writer =
+            Writer { rng: Rng::with_seed(seed), has_unknown: false, has_renamed: false };
+        let document = writer.document();
+        for (usage, is_refused) in
+            [(Usage::State, writer.has_unknown), (Usage::Stored, writer.has_renamed)]
+        {
+            let result = check::<Document>(usage, &[], &document);
+            assert_eq!(result.is_err(), is_refused, "{seed} {usage:?} {result:?} {document}");
+        }
+    }
+}
+
+#[test]
+fn path_names_fields_but_neither_keys_nor_positions() {
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    enum Cart {
+        Open { lines: HashMap<String, Vec<Line>> },
+    }
+    #[derive(Serialize, Deserialize)]
+    struct Line {
+        count: u8,
+    }
+
+    let lines = json!({ "secret": [{ "count": 1, "tax": { "rate": 2 } }] });
+    let cart = json!({ "type": "Open", "lines": lines });
+    let error = check::<Cart>(Usage::State, &["tax"], &cart).unwrap_err();
+    assert!(error.contains(r#"ignore("lines.tax")"#) && !error.contains("secret"), "{error}");
+    assert_eq!(check::<Cart>(Usage::State, &["lines.tax"], &cart), Ok(()));
+}
+
+#[test]
+fn record_with_a_moved_field_is_refused() {
+    #[derive(Serialize, Deserialize)]
+    struct Order {
+        line: Line,
+    }
+    #[derive(Serialize, Deserialize)]
+    struct Line {
+        tax: Option<u8>,
+    }
+
+    let order = json!({ "tax": 1, "line": {} });
+    assert!(check::<Order>(Usage::Stored, &[], &order).is_err());
+    assert_eq!(check::<Order>(Usage::Stored, &["tax"], &order), Ok(()));
+}
+
+#[test]
+fn default_that_varies_hides_no_unknown_field() {
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    enum Stamped {
+        Now {
+            #[serde(default = "count")]
+            time: usize,
+            #[serde(alias = "old")]
+            data: Value,
+        },
+    }
+
+    let known = json!({ "type": "Now", "old": 1 });
+    assert_eq!(check::<Stamped>(Usage::State, &[], &known), Ok(()));
+    assert!(check::<Stamped>(Usage::State, &[], &merge(known, json!({ "extra": 1 }))).is_err());
+}
+
+#[test]
+fn large_values_are_decided_with_a_bounded_number_of_decodings() {
+    #[derive(Serialize, Deserialize)]
+    struct Counted {
+        #[serde(deserialize_with = "counted")]
+        list: Vec<Tagged>,
+    }
+
+    let leaf = |id| json!({ "type": "Leaf", "id": id, "old": "text", "optional": null });
+    let mut list = Vec::from_iter((0..500).map(leaf));
+    list.push(json!({ "type": "Leaf", "id": 0, "old": "text", "extra": 1 }));
+    for usage in [Usage::State, Usage::Stored] {
+        COUNT.set(0);
+        assert!(check::<Counted>(usage, &[], &json!({ "list": list })).is_err());
+        assert!(COUNT.get() < 3 * 50, "{}", COUNT.get());
+    }
+
+    let with_own_name = |id| merge(leaf(id), json!({ format!("extra{id}"): 1 }));
+    let list = Vec::from_iter((0..300).map(with_own_name));
+    COUNT.set(0);
+    assert_eq!(check::<Counted>(Usage::Stored, &[], &json!({ "list": list })), Ok(()));
+    assert!(COUNT.get() < 3 * 140, "{}", COUNT.get());
+}
+
+#[test]
+fn deep_unknown_field_is_refused_without_recursion() {
+    let json =
+        format!(r#"{{"id":1,"old":"","extra":{}{}}}"#, "[".repeat(99_999), "]".repeat(99_999));
+    assert!(check_bytes::<Leaf, Json>(Usage::State, &[], json.as_bytes()).is_err());
+}
+
+#[test]
+fn foreign_spellings_are_understood() {
+    let json = br#" { "type" : "Extra" , "\u0065xtra" : 1 , "new" : [ ] } "#;
+    assert!(check_bytes::<Tagged, Json>(Usage::State, &[], json).unwrap_err().contains("`new`"));
+    assert_eq!(check_bytes::<Tagged, Json>(Usage::State, &["new"], json), Ok(()));
+    let indefinite = b"\xbf\x64type\x65Extra\x63new\x9f\x7f\x61a\xff\x80\xff\x65extra\x01\xff";
+    assert!(check_bytes::<Tagged, Cbor>(Usage::State, &[], indefinite).is_err());
+    assert_eq!(check_bytes::<Tagged, Cbor>(Usage::State, &["new"], indefinite), Ok(()));
+}
+
+/// Checks a document in all three codecs, which must agree.
+fn check<T: Serialize + DeserializeOwned + Send + 'static>(
+    usage: Usage,
+    ignored: &'static [&'static str],
+    document: &Value,
+) -> Result<(), String> {
+    let json = check_bytes::<T, Json>(usage, ignored, &encode::<Json>(document));
+    let cbor = check_bytes::<T, Cbor>(usage, ignored, &encode::<Cbor>(document));
+    let pack = check_bytes::<T, MessagePack>(usage, ignored, &encode::<MessagePack>(document));
+    assert_eq!([cbor.is_ok(), pack.is_ok()], [json.is_ok(); 2], "{cbor:?} {pack:?} {document}");
+    json
+}
+
+fn check_bytes<T: Send + 'static, C: Codec<Named<T, C>>>(
+    usage: Usage,
+    ignored: &'static [&'static str],
+    bytes: &[u8],
+) -> Result<(), String> {
+    C::decode(bytes).unwrap();
+    let mut own = Descriptor::of::<Named<T, C>>();
+    own.evolution = Evolution::NONE.ignore(ignored);
+    let local = LocalTypes { registry: &CodecRegistry::from_tables(&[]).unwrap(), own: &[own] };
+    let Some(conversion) = local.plan(&own.format(), usage).unwrap() else { return Ok(()) };
+    conversion.apply(bytes).map(drop).map_err(|error| error.to_string())
+}
+
+/// A `T` as a message in the codec `C`.
+#[derive(Serialize, Deserialize)]
+#[serde(transparent)]
+struct Named<T, C>(T, #[serde(skip)] std::marker::PhantomData<fn() -> C>);
+
+impl<T: Send + 'static, C: Codec<Self>> RemoteMessage for Named<T, C> {
+    const MANIFEST: &'static str = "fields.v1.Named";
+    type Codec = C;
+}
+
+/// Encodes a document. Unlike a `Value`, a Rust `None` is null in CBOR too.
+fn encode<C: Codec<Plain>>(document: &Value) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    C::encode(&Plain(document.clone()), &mut bytes).unwrap();
+    bytes
+}
+
+#[derive(Deserialize)]
+struct Plain(Value);
+
+impl Serialize for Plain {
+    fn serialize<S: serde::Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        match self.0.clone() {
+            Value::Null => out.serialize_none(),
+            Value::Array(list) => out.collect_seq(list.into_iter().map(Self)),
+            Value::Object(map) => out.collect_map(map.into_iter().map(|(key, it)| (key, Self(it)))),
+            scalar => scalar.serialize(out),
+        }
+    }
+}
+
+fn merge(first: Value, second: Value) -> Value {
+    let entries = |value| serde_json::from_value::<Map<_, _>>(value).unwrap();
+    entries(first).into_iter().chain(entries(second)).collect()
+}
+
+thread_local! {
+    static COUNT: Cell<usize> = const { Cell::new(0) };
+}
+
+fn count() -> usize {
+    COUNT.replace(COUNT.get() + 1)
+}
+
+fn counted<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<Tagged>, D::Error> {
+    count();
+    Vec::deserialize(input)
+}
