@@ -7,6 +7,9 @@
 #[path = "adapters/actix_actors.rs"]
 mod actix_actors;
 #[cfg(feature = "entities")]
+#[path = "adapters/deferred.rs"]
+mod deferred;
+#[cfg(feature = "entities")]
 #[path = "adapters/entities.rs"]
 mod entities;
 #[path = "adapters/kameo_actors.rs"]
@@ -21,6 +24,9 @@ mod ring;
 mod singletons;
 #[path = "adapters/startup_failures.rs"]
 mod startup_failures;
+#[cfg(feature = "entities")]
+#[path = "adapters/stored.rs"]
+mod stored;
 #[path = "adapters/tower_services.rs"]
 mod tower_services;
 
@@ -200,6 +206,11 @@ async fn queue_sleeps(ada: &Node, path: ActorPath, sleeps: u64, millis: u64) {
 async fn start() -> Node {
     let node = Node::builder("Tills").listen(reserve_endpoint("tcp")).settings(Settings::local());
     node.start().await.unwrap()
+}
+
+/// Starts a cluster of one node, which needs no network and so can run in virtual time.
+async fn start_alone() -> Node {
+    Node::builder("Tills").listen("tcp://127.0.0.1:0").single_node().start().await.unwrap()
 }
 
 fn dead_letters(one: &Node, other: &Node) -> u64 {

@@ -33,9 +33,10 @@ use tokio::time::sleep;
 use super::ReplyTarget;
 #[cfg(feature = "entities")]
 use super::bridge::BoxedMessage;
-use super::bridge::{AcceptedTypes, Forward, Forwarded, FrameworkActor, InFlightLimit};
+use super::bridge::{AcceptedTypes, Forward, Forwarded, FrameworkActor};
 #[cfg(feature = "entities")]
-use super::entities::{EntitiesOf, Passed, Resident};
+use super::entities::{EntitiesOf, Passed, Resident, TurnEnd};
+use super::in_flight::{DEFAULT_CAPACITY, InFlightLimit};
 use crate::codec::RemoteMessage;
 use crate::event::Reason;
 use crate::node::{Context, Node, RegisterError, ReplyTo};
@@ -84,7 +85,8 @@ impl<A: Actor> ActixActor<A> {
     where
         Addr<A>: Send + Sync,
     {
-        let target = Target { actor: self.actor, in_flight: InFlightLimit::new(self.capacity) };
+        let target =
+            Target { actor: self.actor, in_flight: InFlightLimit::concurrent(self.capacity) };
         self.accepted.register(node, path, target)
     }
 }
@@ -107,7 +109,10 @@ where
 
     /// Returns the regular entity builder for hosting these actors on `node` under the name `kind`.
     pub fn on(self, node: &Node, kind: &str) -> EntitiesBuilder<Passed, Resident> {
-        self.into_builder(node, kind, |actor| Target { actor, in_flight: InFlightLimit::new(1) })
+        self.into_builder(node, kind, |actor| Target {
+            actor,
+            in_flight: InFlightLimit::concurrent(DEFAULT_CAPACITY),
+        })
     }
 }
 
@@ -145,8 +150,8 @@ impl<A: Actor> FrameworkActor for Target<A> {
     }
 
     #[cfg(feature = "entities")]
-    async fn drained(&self) {
-        self.in_flight.drained().await;
+    async fn end_of_turn(&self, end: TurnEnd) {
+        self.in_flight.end_of_turn(end).await;
     }
 
     /// Waits only for the messages in flight. An actix actor cannot be stopped from outside, and
@@ -224,5 +229,3 @@ impl<A: Actor> std::fmt::Debug for ActixActor<A> {
 /// The interval for polling whether an actor is still alive, which matters while the actor receives
 /// no messages.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The default limit on messages in flight to an actor.
-const DEFAULT_CAPACITY: usize = 1024;

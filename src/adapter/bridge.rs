@@ -15,13 +15,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-
-#[cfg(any(feature = "actix", feature = "ractor"))]
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+#[cfg(feature = "entities")]
+use super::entities::TurnEnd;
 use crate::codec::{CodecEntry, RemoteMessage};
 use crate::deterministic::HashMap;
 use crate::event::{DeadLetter, OneLine, Reason};
@@ -62,9 +61,9 @@ pub(super) trait FrameworkActor: Clone + Send + Sync + 'static {
     fn record_forwarded(&self) {}
     /// Waits until the actor terminates, and returns whether the cause was a panic.
     fn terminated(&self) -> impl Future<Output = bool> + Send;
-    /// Waits until the actor has handled all forwarded messages.
+    /// Waits until the entity that has forwarded a message may forward the next message.
     #[cfg(feature = "entities")]
-    fn drained(&self) -> impl Future<Output = ()> + Send;
+    fn end_of_turn(&self, end: TurnEnd) -> impl Future<Output = ()> + Send;
     /// Stops the actor after its mailbox is drained, and waits for termination.
     fn stop_gracefully(&self) -> impl Future<Output = ()> + Send;
     /// Stops the actor without draining its mailbox, and waits for termination.
@@ -108,10 +107,17 @@ pub(super) trait Forward<T>: Send {
     /// Puts the message into the framework's mailbox, and arranges for `asker` to receive the
     /// reply.
     fn forward(self: Box<Self>, target: &T, asker: Option<ReplyTo>, cx: &Context) -> Forwarded;
+    /// Returns whether the handler may return before the adapter learns the outcome, if the message
+    /// was sent as an ask or as a tell.
+    #[cfg(feature = "entities")]
+    fn may_reply_later(&self, asker: Option<&ReplyTo>) -> bool {
+        asker.is_some()
+    }
 }
 
 /// The result of forwarding a message.
 pub(super) enum Forwarded {
+    /// The actor has the message, or the adapter has refused it and told the sender.
     Accepted,
     /// The actor has terminated.
     Terminated,
@@ -125,68 +131,13 @@ impl Forwarded {
         Self::Pending(Box::pin(accepted))
     }
 
-    /// Confirms the message to `asker`, without a reply value, once the actor has accepted the
-    /// message.
-    #[cfg(feature = "ractor")]
-    pub(super) fn without_reply(self, asker: Option<ReplyTo>) -> Self {
-        let Some(asker) = asker else { return self };
+    /// Waits for capacity if necessary, and returns whether the actor was still alive.
+    pub(super) async fn is_accepted(self) -> bool {
         match self {
-            Self::Accepted => asker.confirm(),
-            Self::Terminated => {}
-            Self::Pending(accepted) => {
-                return Self::pending(async move {
-                    let is_accepted = accepted.await;
-                    if is_accepted {
-                        asker.confirm();
-                    }
-                    is_accepted
-                });
-            }
+            Self::Accepted => true,
+            Self::Terminated => false,
+            Self::Pending(accepted) => accepted.await,
         }
-        self
-    }
-}
-
-/// A limit on an actor's unhandled messages, for frameworks whose mailboxes do not report their
-/// capacity.
-#[cfg(any(feature = "actix", feature = "ractor"))]
-#[derive(Clone)]
-pub(super) struct InFlightLimit {
-    permits: Arc<Semaphore>,
-    capacity: usize,
-}
-
-#[cfg(any(feature = "actix", feature = "ractor"))]
-impl InFlightLimit {
-    pub(super) fn new(messages: usize) -> Self {
-        let capacity = messages.clamp(1, Semaphore::MAX_PERMITS);
-        Self { permits: Arc::new(Semaphore::new(capacity)), capacity }
-    }
-
-    /// Returns the number of messages in flight.
-    pub(super) fn count(&self) -> usize {
-        self.capacity - self.permits.available_permits()
-    }
-
-    /// Waits until no message is in flight.
-    #[cfg(any(feature = "actix", feature = "entities"))]
-    pub(super) async fn drained(&self) {
-        let all = u32::try_from(self.capacity).unwrap_or(u32::MAX);
-        // The semaphore is never closed.
-        drop(self.permits.acquire_many(all).await);
-    }
-
-    /// Calls `forward` with a permit as soon as a permit is available. `forward` forwards the
-    /// message, which holds the permit, and returns whether the actor is still alive.
-    pub(super) fn with_permit(
-        &self,
-        forward: impl FnOnce(OwnedSemaphorePermit) -> bool + Send + 'static,
-    ) -> Forwarded {
-        let permits = Arc::clone(&self.permits);
-        if let Ok(permit) = Arc::clone(&permits).try_acquire_owned() {
-            return if forward(permit) { Forwarded::Accepted } else { Forwarded::Terminated };
-        }
-        Forwarded::pending(async move { permits.acquire_owned().await.is_ok_and(forward) })
     }
 }
 
@@ -205,11 +156,8 @@ impl<T: FrameworkActor> Actor<BoxedMessage<T>> for Bridge<T> {
             }
             return cx.stop_unhandled();
         }
-        let is_accepted = match message.forward(&self.target, asker, cx) {
-            Forwarded::Accepted => true,
-            Forwarded::Terminated => false,
-            Forwarded::Pending(accepted) => accepted.await,
-        };
+        let forwarded = message.forward(&self.target, asker, cx);
+        let is_accepted = forwarded.is_accepted().await;
         if is_accepted { self.target.record_forwarded() } else { cx.stop_unhandled() }
     }
 }

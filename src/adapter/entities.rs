@@ -1,18 +1,23 @@
 //! Entity adapter: entities implemented by actors of other frameworks.
 //!
-//! The entity queues the messages for its key, and forwards each message only after the actor has
-//! handled the previous message. The usual entity limits therefore apply, and an entity with
-//! pending work is never considered idle. A stopping entity first stops its actor, so the
-//! successor, on this node or another, starts only afterwards.
+//! The entity queues the messages for its key, and forwards each message only after the handler of
+//! the previous message has returned, as far as the framework reveals that. The usual entity limits
+//! therefore apply. A stopping entity first stops its actor, so the successor, on this node or
+//! another, starts only afterwards.
 
 use std::any::Any;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
 
 use super::bridge::{BoxedMessage, Forwarded, FrameworkActor, report_start_error};
 use crate::codec::RemoteMessage;
 use crate::node::core::Core;
+use crate::node::peer::reply_to::{CompletionCallback, Unhandled};
 use crate::node::{Actor, Context, Node, ReplyTo};
 use crate::service::entity::{EntitiesBuilder, EntityId};
 
@@ -45,6 +50,8 @@ use crate::service::entity::{EntitiesBuilder, EntityId};
 /// Message types are accepted in the same way as in the framework's own adapter. `spawn` is called
 /// again after the entity has moved to another node or has stopped. If an actor stops by itself,
 /// the next message starts a new actor.
+///
+/// An actor may keep an ask and answer it while it handles a later message.
 pub fn entities<R>(spawn: impl Fn(EntityId) -> R + Send + Sync + 'static) -> EntitiesOf<R> {
     EntitiesOf { spawn: Box::new(spawn), accepted: Vec::new() }
 }
@@ -75,6 +82,24 @@ pub struct Resident {
     is_stopped: bool,
 }
 
+/// What the turn of an entity waits for.
+#[derive(Clone, Copy)]
+pub(super) enum TurnEnd {
+    /// The actor has finished with the message.
+    Finished,
+    /// The handler has returned, perhaps without a reply. `timeout` is the kind's `turn_timeout`.
+    BeforeReply {
+        #[cfg_attr(
+            not(any(feature = "actix", feature = "ractor", feature = "tower")),
+            expect(dead_code, reason = "kameo reports the return of a handler")
+        )]
+        timeout: Option<Duration>,
+    },
+}
+
+/// Receives the outcome of a post or a reminder, which has no caller.
+struct StoredOutcome(Mutex<Option<oneshot::Sender<Result<(), Unhandled>>>>);
+
 type ActorFactory = dyn Fn(EntityId) -> Arc<dyn DynFrameworkActor> + Send + Sync;
 
 type UnitFuture<'a> = Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
@@ -84,8 +109,8 @@ trait DynFrameworkActor: Send + Sync {
     fn forward(&self, message: Passed, asker: Option<ReplyTo>, cx: &Context) -> Forwarded;
     fn is_terminated(&self) -> bool;
     fn start_error(&self) -> Option<String>;
-    /// Waits until the actor has handled all forwarded messages.
-    fn drained(&self) -> UnitFuture<'_>;
+    fn may_reply_later(&self, message: &Passed, asker: Option<&ReplyTo>) -> bool;
+    fn end_of_turn(&self, end: TurnEnd) -> UnitFuture<'_>;
     fn stop_gracefully(&self) -> UnitFuture<'_>;
     fn abort(&self) -> UnitFuture<'_>;
 }
@@ -106,8 +131,13 @@ impl<T: FrameworkActor> DynFrameworkActor for T {
         FrameworkActor::start_error(self)
     }
 
-    fn drained(&self) -> UnitFuture<'_> {
-        Box::pin(FrameworkActor::drained(self))
+    fn may_reply_later(&self, message: &Passed, asker: Option<&ReplyTo>) -> bool {
+        let message = message.0.downcast_ref::<BoxedMessage<T>>();
+        message.is_some_and(|message| message.may_reply_later(asker))
+    }
+
+    fn end_of_turn(&self, end: TurnEnd) -> UnitFuture<'_> {
+        Box::pin(FrameworkActor::end_of_turn(self, end))
     }
 
     fn stop_gracefully(&self) -> UnitFuture<'_> {
@@ -165,6 +195,36 @@ impl Resident {
         }
         self.is_stopped = true;
     }
+
+    fn turn_end(&self, message: &Passed, asker: Option<&ReplyTo>, cx: &Context) -> TurnEnd {
+        // The commit of the turn consumes a stored message, and contains a stored reply.
+        let is_stored = |asker: &ReplyTo| asker.is_journal_delivery() || asker.is_recording();
+        if asker.is_some_and(is_stored) || !self.actor.may_reply_later(message, asker) {
+            return TurnEnd::Finished;
+        }
+        TurnEnd::BeforeReply { timeout: cx.entity_host().and_then(|host| host.turn_timeout()) }
+    }
+}
+
+impl StoredOutcome {
+    fn channel(cx: &Context) -> (ReplyTo, oneshot::Receiver<Result<(), Unhandled>>) {
+        let (sender, outcome) = oneshot::channel();
+        let callback = Arc::new(Self(Mutex::new(Some(sender))));
+        (ReplyTo::for_service(Arc::clone(cx.core().peers.local()), callback), outcome)
+    }
+}
+
+impl CompletionCallback for StoredOutcome {
+    fn complete(self: Arc<Self>, outcome: Result<(), Unhandled>) {
+        if let Some(sender) = self.0.lock().take() {
+            // The turn may have timed out.
+            drop(sender.send(outcome));
+        }
+    }
+
+    fn as_any(self: Arc<Self>) -> Arc<dyn Any + Send + Sync> {
+        self
+    }
 }
 
 impl Actor<Passed> for Resident {
@@ -175,19 +235,28 @@ impl Actor<Passed> for Resident {
             report_start_error(cx.core(), cx.path(), self.actor.start_error());
             self.actor = (self.factory)(entity.clone());
         }
-        let asker = cx.take_reply();
-        self.is_busy = true;
-        let is_accepted = match self.actor.forward(message, asker, cx) {
-            Forwarded::Accepted => true,
-            Forwarded::Terminated => false,
-            Forwarded::Pending(accepted) => accepted.await,
+        let (asker, outcome) = match cx.take_reply() {
+            None if cx.stored().is_some() => {
+                let (asker, outcome) = StoredOutcome::channel(cx);
+                (Some(asker), Some(outcome))
+            }
+            asker => (asker, None),
         };
+        let end = self.turn_end(&message, asker.as_ref(), cx);
+        self.is_busy = true;
+        let forwarded = self.actor.forward(message, asker, cx);
+        let is_accepted = forwarded.is_accepted().await;
+        if let Some(outcome) = outcome {
+            if let Ok(Err(Unhandled { reason, detail })) = outcome.await {
+                cx.fail(detail.unwrap_or_else(|| reason.to_string()));
+            }
+        }
         if !is_accepted {
             self.is_busy = false;
             report_start_error(cx.core(), cx.path(), self.actor.start_error());
             return cx.stop_unhandled();
         }
-        self.actor.drained().await;
+        self.actor.end_of_turn(end).await;
         report_start_error(cx.core(), cx.path(), self.actor.start_error());
         self.is_busy = false;
         if self.actor.is_terminated() {

@@ -72,7 +72,7 @@ use super::ReplyTarget;
 use super::bridge::BoxedMessage;
 use super::bridge::{AcceptedTypes, Forward, Forwarded, FrameworkActor};
 #[cfg(feature = "entities")]
-use super::entities::{EntitiesOf, Passed, Resident};
+use super::entities::{EntitiesOf, Passed, Resident, TurnEnd};
 use crate::codec::RemoteMessage;
 use crate::event::Reason;
 use crate::node::core::Core;
@@ -492,7 +492,7 @@ impl<A: Actor> FrameworkActor for Target<A> {
     }
 
     #[cfg(feature = "entities")]
-    async fn drained(&self) {
+    async fn end_of_turn(&self, _: TurnEnd) {
         self.flush().await;
     }
 

@@ -6,10 +6,11 @@
 
 #[cfg(feature = "actix")]
 pub mod actix;
-#[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
 mod bridge;
-#[cfg(all(feature = "entities", any(feature = "actix", feature = "kameo", feature = "ractor")))]
+#[cfg(feature = "entities")]
 mod entities;
+#[cfg(any(feature = "actix", feature = "ractor", feature = "tower"))]
+mod in_flight;
 #[cfg(feature = "kameo")]
 pub mod kameo;
 #[cfg(feature = "ractor")]
@@ -21,10 +22,7 @@ pub mod tower;
 
 #[cfg(feature = "actix")]
 pub use self::actix::actix;
-#[cfg(all(
-    feature = "entities",
-    any(feature = "actix", feature = "kameo", feature = "ractor")
-))]
+#[cfg(feature = "entities")]
 pub use self::entities::{EntitiesOf, Passed, Resident, entities};
 #[cfg(feature = "kameo")]
 pub use self::kameo::kameo;

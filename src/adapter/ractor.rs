@@ -21,7 +21,11 @@
 //! # Ok(()) }
 //! ```
 //! ractor's mailboxes are unbounded, so the adapter enforces its own limit on messages in flight.
-//! Dropping a [`Received`] signals that the actor has finished with the message.
+//! A message counts against the limit until the actor drops its [`Received`] or uses its reply
+//! port, or does so for a later message.
+//!
+//! ractor does not report whether a handler has succeeded. Only a reply therefore confirms a journal
+//! record, or a post or reminder to an entity, and their types need [`answer`](RactorActor::answer).
 //!
 //! With the `entities` feature, `adapter::entities` runs a ractor actor for each entity key.
 
@@ -33,15 +37,13 @@ use ::ractor::{
     Actor, ActorCell, ActorProcessingErr, ActorRef, ActorStatus, Message, RpcReplyPort, SpawnErr,
     SupervisionEvent, concurrency,
 };
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::task;
 
 use super::ReplyTarget;
-use super::bridge::{
-    AcceptedTypes, BoxedMessage, Forward, Forwarded, FrameworkActor, InFlightLimit,
-};
+use super::bridge::{AcceptedTypes, BoxedMessage, Forward, Forwarded, FrameworkActor};
 #[cfg(feature = "entities")]
-use super::entities::{EntitiesOf, Passed, Resident};
+use super::entities::{EntitiesOf, Passed, Resident, TurnEnd};
+use super::in_flight::{DEFAULT_CAPACITY, InFlightLimit, Permit};
 use crate::codec::RemoteMessage;
 use crate::node::{Context, Node, RegisterError, ReplyTo};
 use crate::path::{ActorPath, IntoActorPath};
@@ -62,12 +64,13 @@ pub struct RactorActor<T: Message> {
     accepted: AcceptedTypes<Target<T>>,
 }
 
-/// A message delivered by the adapter. The message counts against the actor's capacity until this
-/// wrapper is dropped.
+/// A message delivered by the adapter. Dropping this wrapper signals that the actor has finished
+/// with the message, and an entity forwards its next message only then. To keep the message beyond
+/// its handler, call [`into_inner`](Self::into_inner).
 #[derive(Debug)]
 pub struct Received<M> {
     message: M,
-    _permit: OwnedSemaphorePermit,
+    _permit: Permit,
 }
 
 /// A ractor actor and its limit on messages in flight.
@@ -77,7 +80,8 @@ struct Target<T> {
 }
 
 impl<T: Message> RactorActor<T> {
-    /// Accepts messages of type `M`. An ask of this type gets no reply.
+    /// Accepts messages of type `M`. An ask of this type gets no reply, and a journal record is
+    /// refused, because only a reply can confirm it.
     ///
     /// `make` wraps the message in the actor's message type: pass `CartMsg::Add` for a variant
     /// `Add(Received<AddItem>)`.
@@ -94,7 +98,7 @@ impl<T: Message> RactorActor<T> {
     ///
     /// `make` builds the actor's message: pass `CartMsg::Checkout` for a variant
     /// `Checkout(Checkout, RpcReplyPort<Receipt>)`. If the message was sent as a tell, the reply is
-    /// discarded, and an `Err` is logged.
+    /// discarded, and an `Err` is logged. Any reply other than an `Err` confirms a journal record.
     pub fn answer<M, R, F>(mut self, make: F) -> Self
     where
         M: RemoteMessage,
@@ -119,7 +123,7 @@ impl<T: Message> RactorActor<T> {
         node: &Node,
         path: impl IntoActorPath,
     ) -> Result<ActorPath, RegisterError> {
-        let target = Target { actor: self.actor, in_flight: InFlightLimit::new(self.capacity) };
+        let target = Target { actor: self.actor, in_flight: InFlightLimit::serial(self.capacity) };
         self.accepted.register(node, path, target)
     }
 }
@@ -147,7 +151,10 @@ impl<T: Message> EntitiesOf<ActorRef<T>> {
 
     /// Returns the regular entity builder for hosting these actors on `node` under the name `kind`.
     pub fn on(self, node: &Node, kind: &str) -> EntitiesBuilder<Passed, Resident> {
-        self.into_builder(node, kind, |actor| Target { actor, in_flight: InFlightLimit::new(1) })
+        self.into_builder(node, kind, |actor| Target {
+            actor,
+            in_flight: InFlightLimit::serial(DEFAULT_CAPACITY),
+        })
     }
 }
 
@@ -193,7 +200,7 @@ impl<M> DerefMut for Received<M> {
 
 impl<T: Message> Target<T> {
     /// Sends the message built by `make` as soon as the actor has capacity.
-    fn send(&self, make: impl FnOnce(OwnedSemaphorePermit) -> T + Send + 'static) -> Forwarded {
+    fn send(&self, make: impl FnOnce(Permit) -> T + Send + 'static) -> Forwarded {
         let actor = self.actor.clone();
         self.in_flight.with_permit(move |permit| actor.send_message(make(permit)).is_ok())
     }
@@ -231,8 +238,8 @@ impl<T: Message> FrameworkActor for Target<T> {
     }
 
     #[cfg(feature = "entities")]
-    async fn drained(&self) {
-        self.in_flight.drained().await;
+    async fn end_of_turn(&self, end: TurnEnd) {
+        self.in_flight.end_of_turn(end).await;
     }
 
     async fn stop_gracefully(&self) {
@@ -272,7 +279,20 @@ where
         _: &Context,
     ) -> Forwarded {
         let Self { message, make } = *self;
-        target.send(move |permit| make(Received { message, _permit: permit })).without_reply(asker)
+        if let Some(asker) = asker.filter(ReplyTo::is_journal_delivery) {
+            asker.fail_with(format_args!(
+                "a ractor actor confirms a stored message only by replying; register `{}` with \
+                 `answer` instead of `accept`",
+                M::MANIFEST
+            ));
+            return Forwarded::Accepted;
+        }
+        target.send(move |permit| make(Received { message, _permit: permit }))
+    }
+
+    #[cfg(feature = "entities")]
+    fn may_reply_later(&self, _: Option<&ReplyTo>) -> bool {
+        false
     }
 }
 
@@ -310,6 +330,11 @@ where
             });
             make(message, port.into())
         })
+    }
+
+    #[cfg(feature = "entities")]
+    fn may_reply_later(&self, _: Option<&ReplyTo>) -> bool {
+        true
     }
 }
 
@@ -370,8 +395,6 @@ impl<T: Message> std::fmt::Debug for RactorActor<T> {
     }
 }
 
-/// The default limit on messages in flight to an actor.
-const DEFAULT_CAPACITY: usize = 1024;
 /// The interval for polling whether an actor has started, because ractor does not notify the
 /// adapter.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);

@@ -119,7 +119,7 @@ async fn remembered_entity_restarts_when_its_idle_actor_dies() {
     };
     let store = tellwire::journal::Store::in_memory();
     let tills = adapter::entities(till).accept::<Count>().on(&node, "till");
-    let _tills = tills.shards(16).persist_in(&store).remembered().start().unwrap();
+    let _tills = tills.shards(16).persist_keys_in(&store).remembered().start().unwrap();
     let till = node.entity("till", "ada");
     let count = till.ask::<_, Result<u32, String>>(&Count { at_most: 1 }, TIMEOUT);
     assert_eq!(with_timeout(count).await, Ok(Ok(0)));

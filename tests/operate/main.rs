@@ -15,6 +15,7 @@ mod deduplication;
 mod diagnostics;
 mod directory;
 mod entities;
+mod json_output;
 #[cfg(target_os = "linux")]
 mod kubernetes;
 mod locations;

@@ -214,7 +214,7 @@ impl LocalActor {
     }
 
     /// Stops the actor because the adapted framework actor has panicked.
-    #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
+    #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor", feature = "tower"))]
     pub(crate) fn stop_after_panic(&self) {
         self.stop.has_panicked.store(true, Ordering::Release);
         self.stop();
@@ -229,7 +229,7 @@ impl LocalActor {
 
     /// Waits until a stop is requested. The method also works after the actor has ended, for an
     /// adapted actor that keeps running.
-    #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
+    #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor", feature = "tower"))]
     pub(crate) async fn stop_requested(&self) {
         while !self.stop.is_requested.load(Ordering::Acquire) {
             self.stop.requested.notified().await;
@@ -244,7 +244,7 @@ impl LocalActor {
 
     /// Returns another handle to the same actor. The new handle regards the actor as started and as
     /// stopped when the respective token is cancelled.
-    #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
+    #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor", feature = "tower"))]
     pub(crate) fn with_lifecycle(
         &self,
         started: CancellationToken,
@@ -290,7 +290,7 @@ impl<T: Send + 'static, A: Actor<T>> ActorBuilder<T, A> {
     }
 
     /// Adds an acceptor that represents the adapted framework actor.
-    #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
+    #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor", feature = "tower"))]
     pub(crate) fn with_adapter(mut self, acceptor: Box<dyn Acceptor>) -> Self {
         self.acceptors.push(acceptor);
         self

@@ -320,7 +320,7 @@ impl Singleton {
 }
 
 /// Records why the actor at `path` failed to start, if the actor is a singleton.
-#[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
+#[cfg(any(feature = "actix", feature = "kameo", feature = "ractor", feature = "tower"))]
 pub(crate) fn record_start_failure(
     core: &crate::node::core::Core,
     path: &ActorPath,

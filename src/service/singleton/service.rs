@@ -255,7 +255,7 @@ impl Singletons {
     }
 
     /// Records why the actor at `path` failed to start, if the actor is a singleton.
-    #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
+    #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor", feature = "tower"))]
     pub(super) fn record_start_failure(&self, path: &ActorPath, reason: String) {
         let Some(name) = path.local().strip_prefix("/singleton/") else { return };
         if let Some(entry) = self.by_name.lock().get_mut(name) {

@@ -135,7 +135,7 @@ pub(super) enum Target {
 
 impl Watch {
     /// Returns the watching node.
-    #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
+    #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor", feature = "tower"))]
     pub(crate) fn node(&self) -> &Arc<crate::node::core::Core> {
         match &self.target {
             Target::Actor(actor) => actor.core(),

@@ -103,7 +103,7 @@ impl AnyActor {
         &mut *self.0.downcast_mut::<Annotated>().unwrap_or_else(|| wrong_type()).actor.0
     }
 
-    #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
+    #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor", feature = "tower"))]
     pub(crate) fn into_inner<A: 'static>(self) -> A {
         *self.0.downcast().unwrap_or_else(|_| wrong_type())
     }
