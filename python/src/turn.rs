@@ -9,7 +9,9 @@ use std::time::{Duration, SystemTime};
 use parking_lot::Mutex;
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
-use tellwire::bindings::{ContextExt, EncodedRows, LeaseGate, Received, TaskIds, untimed};
+use tellwire::bindings::{
+    ContextExt, EncodedRows, LeaseGate, LimitSlot, Received, TaskIds, untimed,
+};
 use tellwire::entity::{GaveUp, StoredMessage};
 use tellwire::node::{Context, Delivery, EffectError, Encoded, Envelope};
 use tokio::sync::{oneshot, watch};
@@ -55,8 +57,14 @@ struct OpenTurn {
     task_ids: TaskIds,
     /// Present if the kind has collections.
     rows: Option<Arc<EncodedRows>>,
-    /// The collections whose undecodable rows the handler has ignored.
-    overlooked: Vec<String>,
+    /// Present if the turn is an attempt of a task with a limit.
+    slot: Option<LimitSlot>,
+}
+
+/// Makes an attempt count towards its limit for as long as Python keeps the object.
+#[pyclass(frozen)]
+pub(crate) struct Slot {
+    _slot: ProcessLocal<LimitSlot>,
 }
 
 /// What a handler has done.
@@ -68,8 +76,6 @@ struct Commit {
     effects: Option<Vec<Effect>>,
     /// The trace that the effects continue.
     trace: Option<Headers>,
-    /// The collections whose undecodable rows the handler has ignored.
-    overlooked: Vec<String>,
 }
 
 /// The failure of a handler.
@@ -82,6 +88,8 @@ struct Rollback {
 enum Retry {
     WithBackoff,
     After(Duration),
+    /// The handler has not run, because the task lacks this limit of its host.
+    Under(Limit),
     Never,
 }
 
@@ -115,7 +123,7 @@ pub(crate) async fn run_turn(
     let (queued, begun) = oneshot::channel();
     let rows = cx.rows_encoded().map(Arc::new);
     let task_ids = cx.task_ids();
-    let open = OpenTurn { done, task_ids, rows: rows.clone(), overlooked: Vec::new() };
+    let open = OpenTurn { done, task_ids, rows: rows.clone(), slot: cx.limit_slot() };
     let turn = Turn {
         key: cx.entity().map(|entity| entity.key.to_string()).unwrap_or_default(),
         number: cx.entity().map_or(0, |entity| entity.number),
@@ -142,7 +150,10 @@ pub(crate) async fn run_turn(
     let result = result.await;
     guard.letter = None;
     let result = result.map_err(|_| "the handler was interrupted".to_owned())?;
-    result.map_err(|rollback| rollback.apply(cx))?.apply(state, rows, cx)
+    match result {
+        Ok(commit) => commit.apply(state, rows, cx),
+        Err(rollback) => Err(rollback.apply(cx).await),
+    }
 }
 
 impl Commit {
@@ -153,9 +164,6 @@ impl Commit {
         rows: Option<Arc<EncodedRows>>,
         cx: &mut Context,
     ) -> Result<(), String> {
-        for collection in &self.overlooked {
-            cx.report_overlooked_rows(collection);
-        }
         if let Some(rows) = rows.filter(|_| self.effects.is_some()) {
             rows.stage(cx).map_err(|error| error.to_string())?;
         }
@@ -173,10 +181,11 @@ impl Commit {
 
 impl Rollback {
     /// Requests the chosen retry, and returns the handler's error.
-    fn apply(self, cx: &mut Context) -> String {
+    async fn apply(self, cx: &mut Context) -> String {
         match self.retry {
             Retry::WithBackoff => {}
             Retry::After(delay) => cx.retry_after(delay),
+            Retry::Under(limit) => cx.apply_limit(limit.into()).await,
             Retry::Never => cx.give_up(),
         }
         self.error
@@ -249,14 +258,6 @@ impl Turn {
         run(py, port, span.list(self.rows()?))
     }
 
-    /// Has the commit raise a diagnostic, because the handler has ignored undecodable rows.
-    fn report_overlooked_rows(&self, collection: String) -> PyResult<()> {
-        if let Some(open) = self.open.get()?.lock().as_mut() {
-            open.overlooked.push(collection);
-        }
-        Ok(())
-    }
-
     /// Returns whether the entity still waits for the handler.
     #[getter]
     pub(crate) fn is_awaited(&self) -> bool {
@@ -303,17 +304,29 @@ impl Turn {
         trace: Option<Headers>,
     ) -> PyResult<()> {
         let state = state.map(Encoded::from);
-        self.end(|overlooked| Ok(Commit { state, index_values, effects, trace, overlooked }))
+        self.end(Ok(Commit { state, index_values, effects, trace }))
+    }
+
+    /// Returns the attempt's share of its limit, or `None` if the task has no limit.
+    fn slot(&self) -> PyResult<Option<Slot>> {
+        let slot = self.open.get()?.lock().as_ref().and_then(|open| open.slot.clone());
+        Ok(slot.map(|slot| Slot { _slot: ProcessLocal::new(slot) }))
+    }
+
+    /// Ends the turn of a task without a limit, which then runs under `limit`.
+    fn move_under(&self, limit: Limit) -> PyResult<()> {
+        let error = "the task already has a limit".to_owned();
+        self.end(Err(Rollback { error, retry: Retry::Under(limit) }))
     }
 
     /// Rolls the turn back.
     pub(crate) fn fail(&self, error: String) -> PyResult<()> {
-        self.end(|_| Err(Rollback { error, retry: Retry::WithBackoff }))
+        self.end(Err(Rollback { error, retry: Retry::WithBackoff }))
     }
 
     /// Fails the attempt of a task, which is retried after `delay`, or never without one.
     fn fail_attempt(&self, error: String, delay: Option<Duration>) -> PyResult<()> {
-        self.end(|_| Err(Rollback { error, retry: delay.map_or(Retry::Never, Retry::After) }))
+        self.end(Err(Rollback { error, retry: delay.map_or(Retry::Never, Retry::After) }))
     }
 }
 
@@ -329,12 +342,11 @@ impl Turn {
         Ok(rows.ok_or_else(|| Failure::new("Error", "the turn has ended"))?)
     }
 
-    /// Sends the result, which is built from the collections with overlooked rows.
-    fn end(&self, result: impl FnOnce(Vec<String>) -> Result<Commit, Rollback>) -> PyResult<()> {
+    fn end(&self, result: Result<Commit, Rollback>) -> PyResult<()> {
         // The entity may have been interrupted in the meantime, and has then failed its message.
         let open = self.open.get()?.lock().take();
         if let Some(open) = open {
-            drop(open.done.send(result(open.overlooked)));
+            drop(open.done.send(result));
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Generic, TypedDict, TypeVar
 
-from tellwire._errors import safe_str
+from tellwire._errors import ReadError, safe_str
 from tellwire._formats import without_values
 from tellwire._messages import kinds_of
 from tellwire._trees import Encoded
@@ -51,39 +51,9 @@ class RowPage(Generic[Id, V]):
     entries: list[tuple[Id, V]]
     """The IDs and their values, in the requested order."""
     undecodable: dict[Id, str]
-    """The IDs whose values cannot be decoded, with the errors."""
+    """With `strict=False`, the IDs whose values cannot be decoded, with the errors."""
     next: Id | None
     """The ID for `after`, or `None` on the last page. Note that 0 is an ID."""
-
-
-@dataclass
-class Overlooked:
-    """The pages of a turn's collection whose undecodable rows the handler has not looked at."""
-
-    pages: int = 0
-    error: str = ""
-    """The error of an undecodable row."""
-
-
-class WatchedPage(RowPage[Id, V]):
-    """A page with undecodable rows, which counts as overlooked until `undecodable` is read."""
-
-    _overlooked: Overlooked | None = None
-
-    def watch(self, overlooked: Overlooked) -> None:
-        """Count the page in `overlooked`."""
-        overlooked.pages += 1
-        overlooked.error = next(iter(self.undecodable.values()))
-        self._overlooked = overlooked
-
-    def __getattribute__(self, name: str) -> Any:
-        if name == "undecodable" and self._overlooked is not None:
-            self._overlooked.pages -= 1
-            self._overlooked = None
-        return super().__getattribute__(name)
-
-    def __eq__(self, other: object) -> bool:
-        return other == RowPage(self.entries, self.undecodable, self.next)
 
 
 class Span(TypedDict, total=False):
@@ -134,8 +104,8 @@ def span_options(collection: Collection[Any, Any], span: Span) -> dict[str, Any]
     return {**options, "collection": declaration_of(collection), "limit": limit}
 
 
-def decode_page(page: Any, decode: Callable[[Any, Encoded], V]) -> RowPage[Any, V]:
-    """Decode the rows that the extension has returned."""
+def decode_page(page: Any, decode: Callable[[Any, Encoded], V], *, strict: bool) -> RowPage[Any, V]:
+    """Decode the rows that the extension has returned. With `strict`, every row must decode."""
     rows, errors, next_id = page
     decoded: RowPage[Any, V] = RowPage([], dict(errors), next_id)
     for id, stored in rows:
@@ -143,6 +113,10 @@ def decode_page(page: Any, decode: Callable[[Any, Encoded], V]) -> RowPage[Any, 
             decoded.entries.append((id, decode(id, stored)))
         except Exception as error:
             decoded.undecodable[id] = safe_str(without_values(error))
+    if strict and decoded.undecodable:
+        id, cause = next(iter(decoded.undecodable.items()))
+        text = f"failed to decode the row {id!r}: {cause}; "
+        raise ReadError(text + "to skip such rows in a page, pass `strict=False`")
     return decoded
 
 

@@ -222,22 +222,36 @@ class Entity(SingleTarget[M, Reply], Generic[S, M, Reply]):
         return None if stored is None else read_state(stored, state)
 
     async def read_rows(
-        self, collection: Collection[Id, V], *, timeout: float | None = 5.0, **span: Unpack[Span]
+        self,
+        collection: Collection[Id, V],
+        *,
+        strict: bool = True,
+        timeout: float | None = 5.0,
+        **span: Unpack[Span],
     ) -> RowPage[Id, V]:
         """Return a page of the committed rows of a `readable` entity.
 
-        The rows are selected as in `Rows.list`. The guarantees and the errors are those of `read`.
+        The arguments are those of `Rows.list`. The guarantees and the errors are those of `read`.
         """
         page = await wait(self._actor.read_rows, *_row_arguments(collection, span, timeout))
-        return decode_page(page, lambda _, stored: read_reply(stored, collection.value_type))
+        return decode_page(
+            page, lambda _, stored: read_reply(stored, collection.value_type), strict=strict
+        )
 
     def read_rows_blocking(
-        self, collection: Collection[Id, V], *, timeout: float | None = 5.0, **span: Unpack[Span]
+        self,
+        collection: Collection[Id, V],
+        *,
+        strict: bool = True,
+        timeout: float | None = 5.0,
+        **span: Unpack[Span],
     ) -> RowPage[Id, V]:
         """Return a page like `read_rows`, but block the calling thread."""
         self._node._check_may_block()
         page = wait_blocking(self._actor.read_rows, *_row_arguments(collection, span, timeout))
-        return decode_page(page, lambda _, stored: read_reply(stored, collection.value_type))
+        return decode_page(
+            page, lambda _, stored: read_reply(stored, collection.value_type), strict=strict
+        )
 
     @overload
     def observe(

@@ -21,6 +21,7 @@ import msgspec
 from msgspec import inspect as shapes
 
 from tellwire._errors import MessageError, safe_str
+from tellwire._numbers import finite_encoder, whole_float_decoder
 from tellwire._unset_fields import mark_unset, restore_unset
 
 
@@ -121,8 +122,10 @@ _Coders = tuple[Callable[[Any], bytes], Callable[[Any], Any]]
 def _msgspec_format(cls: Any, codec: str, needs: _Needs) -> _Coders:
     hook = _encode_with_arrays if _Needs.ARRAYS in needs else _encode_numpy
     encode = MODULES[codec].Encoder(enc_hook=hook).encode
-    decode = MODULES[codec].Decoder(cls, dec_hook=_decode_array).decode
-    if codec == "json" or _Needs.TIMES_AS_TEXT not in needs:
+    decode = whole_float_decoder(MODULES[codec].Decoder(cls, dec_hook=_decode_array).decode, codec)
+    if codec == "json":
+        return finite_encoder(encode, hook), decode
+    if _Needs.TIMES_AS_TEXT not in needs:
         return encode, decode
 
     def encode_with_times(message: Any) -> Any:

@@ -3,17 +3,22 @@
 The encoded forms are compared, so a tuple in a `list` field is no difference. A hook may also
 reorder a list, and derive a field that the handler has not changed.
 
-A hook that trims a list or lowers a text only normalizes a change. The change is lost if each load
-alters the value again. An `init=False` field is usually derived from other fields, so its change
-counts as lost only if the turn has changed nothing else, and the hook overwrites the field.
+A hook that trims a list or lowers a text only normalizes a change. The change is lost if a container
+loads empty, if the hook resets the field without looking at it, or if each load alters the value
+again. An `init=False` field is usually derived from other fields, so a new value at each load is no
+loss there. But its change is lost if the turn has changed nothing else, and the hook overwrites it.
 """
 
 from __future__ import annotations
 
+import copy
 import dataclasses
 from collections import Counter, defaultdict
 from collections.abc import Callable, Hashable, Iterator
-from typing import Any, NamedTuple
+from contextlib import suppress
+from typing import Any, NamedTuple, NoReturn
+
+from msgspec import Struct, structs
 
 from tellwire._parts import field_names, parts_of
 from tellwire._trees import Encoded, decode_tree, encode_tree
@@ -24,37 +29,44 @@ class Alteration(NamedTuple):
 
     location: str
     """The way from the state to the value, such as `Cart.lines[…].cents`."""
-    field: str
-    """The innermost field, such as `Line.cents`. Unlike locations, fields are finite."""
     path: tuple[Any, ...] = ()
     """The keys and indexes that lead to the value in the encoded form."""
     is_init: bool = True
     """Whether the value is anything other than an `init=False` field."""
-
-
-def find_alterations(
-    state: object, before: Encoded | None, after: Encoded, loaded: Encoded
-) -> list[Alteration]:
-    """Return the changes that a load alters.
-
-    `before` and `after` encode `state` around the turn, and `loaded` is `after` decoded and encoded.
-    Without `before`, every field counts as changed.
-    """
-    if loaded == after:
-        return []
-    comparison = _Comparison(None if before is None else decode_tree(before))
-    root = Alteration(type(state).__name__, type(state).__name__)
-    return list(comparison.find(state, decode_tree(after), decode_tree(loaded), root))
+    is_discarded: bool = False
+    """Whether the load empties or resets the value."""
 
 
 def find_lost_change(
+    state: object,
+    before: Encoded | None,
+    after: Encoded,
+    loaded: Encoded,
+    load: Callable[[Encoded], Encoded],
+) -> str | None:
+    """Return the location of a change that a load alters by more than a normalization.
+
+    `before` and `after` encode `state` around the turn. Without `before`, every field counts as
+    changed. `load` decodes and encodes, and `loaded` is its result for `after`.
+    """
+    if loaded == after:
+        return None
+    comparison = _Comparison(None if before is None else decode_tree(before))
+    root = Alteration(type(state).__name__)
+    alterations = list(comparison.find(state, decode_tree(after), decode_tree(loaded), root))
+    lost = next((each for each in alterations if each.is_discarded), None)
+    if alterations and lost is None:
+        lost = _find_unstable(alterations, before, after, loaded, load)
+    return None if lost is None else lost.location
+
+
+def _find_unstable(
     alterations: list[Alteration],
     before: Encoded | None,
     after: Encoded,
     loaded: Encoded,
     load: Callable[[Encoded], Encoded],
 ) -> Alteration | None:
-    """Return an alteration that is more than a normalization. `load` decodes and encodes."""
     first = decode_tree(loaded)
     if of_init_fields := [each for each in alterations if each.is_init]:
         second = decode_tree(load(loaded))
@@ -100,17 +112,47 @@ class _Comparison:
             if part == found.get(place) or self._is_unchanged(place, part):
                 continue
             if (name := names.get(place)) is None:
-                location, field, is_init = f"{here.location}[…]", here.field, True
+                inner = Alteration(f"{here.location}[…]", (*here.path, place))
             else:
-                location, field = f"{here.location}.{name}", f"{type(value).__name__}.{name}"
-                is_init = _is_init(value, name)
-            inner = Alteration(location, field, (*here.path, place), is_init)
-            yield from self.find(parts.get(place), part, found.get(place), inner)
+                location = f"{here.location}.{name}"
+                inner = Alteration(location, (*here.path, place), _is_init(value, name))
+            is_emptied = isinstance(parts.get(place), _CONTAINERS) and part and not found.get(place)
+            if is_emptied and place in found:
+                yield inner._replace(is_discarded=True)
+            elif altered := list(self.find(parts.get(place), part, found.get(place), inner)):
+                is_reset = name is not None and _is_reset(value, name)
+                yield from [inner._replace(is_discarded=True)] if is_reset else altered
 
     def _is_unchanged(self, place: Any, part: Any) -> bool:
         if place not in self._canonical:
             self._canonical[place] = set(map(_canonical, self._earlier[place]))
         return _canonical(part) in self._canonical[place]
+
+
+class _Untouchable:
+    """A value that raises an exception when it is used."""
+
+    def _fail(self, *_: object) -> NoReturn:
+        raise TypeError
+
+    __bool__ = __eq__ = __format__ = __repr__ = __str__ = _fail
+    __class__ = property(_fail)
+
+
+def _is_reset(record: Any, name: str) -> bool:
+    """Return whether a record's hook sets a field to its initial value without looking at it."""
+    hook = getattr(type(record), "__post_init__", None)
+    if (hook := hook or getattr(type(record), "__attrs_post_init__", None)) is None:
+        return False
+    assign = structs.force_setattr if isinstance(record, Struct) else object.__setattr__
+    with suppress(Exception):
+        probe, untouchable = copy.copy(record), _Untouchable()
+        for each in field_names(record).values():
+            assign(probe, each, untouchable if each == name else copy.copy(getattr(record, each)))
+        hook(probe)
+        value = getattr(probe, name)
+        return value is not untouchable and (not value or value == getattr(type(record)(), name))
+    return False
 
 
 def _is_init(record: Any, name: str) -> bool:
@@ -157,3 +199,6 @@ def _canonical(tree: Any) -> Hashable:
     if isinstance(tree, list):
         return frozenset(Counter(map(_canonical, tree)).items())
     return str(tree).removesuffix(".0")
+
+
+_CONTAINERS = (dict, list, tuple, set, frozenset)

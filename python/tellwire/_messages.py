@@ -7,13 +7,17 @@ import inspect
 import sys
 import types
 import typing
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple, TypeVar, Union, cast
 
 import msgspec
 
 from tellwire._errors import MessageError
+from tellwire._evolution import Evolution
 from tellwire._formats import Format, formats_of, is_pydantic, type_name
+
+if sys.version_info >= (3, 14):
+    import annotationlib
 
 if typing.TYPE_CHECKING:
     from typing_extensions import dataclass_transform
@@ -34,10 +38,17 @@ class Kind(NamedTuple):
     schema: int | None
     type: Any
     formats: tuple[Format, ...]
+    evolution: Evolution
 
 
 @dataclass_transform()
-def message(name: str, *, schema: int | None = None) -> Callable[[T], T]:
+def message(
+    name: str,
+    *,
+    schema: int | None = None,
+    ignore: Iterable[str] = (),
+    aliases: Mapping[str, str] | None = None,
+) -> Callable[[T], T]:
     """Return a class decorator that declares a message type.
 
     A plain class is converted to a dataclass. Dataclasses, `msgspec.Struct`s, attrs classes and
@@ -48,27 +59,47 @@ def message(name: str, *, schema: int | None = None) -> Callable[[T], T]:
     MessagePack. Declare messages before starting the node. A class may be declared again under the
     same class name, as happens when a notebook cell is rerun.
 
+    A value that has an unknown field and also lacks a field is refused, because a renamed field
+    would lose its value. Declare such a change in `ignore` or `aliases`.
+
     Args:
         name: The manifest, which identifies the type on the wire, such as `shop.v1.AddItem`.
         schema: An optional schema hash, to be compared with the peer's hash for the manifest.
+        ignore: The paths of removed fields, such as `["coupon", "lines.discount"]`. The next change
+            to a state or row deletes these fields.
+        aliases: The former paths of renamed fields, each with the field's current name, such as
+            `{"cents": "balance", "lines.qty": "count"}`.
 
     Raises:
         MessageError: `name` is not a string or belongs to a different class, a field has an
-            unsupported type, or a plain class defines `__init__` but has no annotated fields.
+            unsupported type, a plain class defines `__init__` but has no annotated fields, or a
+            path in `ignore` or `aliases` does not fit the class.
     """
-    return _decorator(name, schema, sys._getframe(1).f_locals)
+    return _decorator(name, schema, ignore, aliases or {}, sys._getframe(1).f_locals)
 
 
-def model(name: str, *, schema: int | None = None) -> Callable[[T], T]:
+def model(
+    name: str,
+    *,
+    schema: int | None = None,
+    ignore: Iterable[str] = (),
+    aliases: Mapping[str, str] | None = None,
+) -> Callable[[T], T]:
     """Return a class decorator like `message`, for a class that defines its own constructor.
 
     Type checkers treat a class under `message` as a dataclass, and may then reject a valid pydantic
     model. At run time, the two decorators are the same.
     """
-    return _decorator(name, schema, sys._getframe(1).f_locals)
+    return _decorator(name, schema, ignore, aliases or {}, sys._getframe(1).f_locals)
 
 
-def _decorator(name: str, schema: int | None, local_names: dict[str, Any]) -> Callable[[T], T]:
+def _decorator(
+    name: str,
+    schema: int | None,
+    ignore: Iterable[str],
+    aliases: Mapping[str, str],
+    local_names: dict[str, Any],
+) -> Callable[[T], T]:
     if not isinstance(name, str):
         raise MessageError(
             'a message requires a name, as in `@tellwire.message("shop.v1.AddItem")`'
@@ -76,7 +107,9 @@ def _decorator(name: str, schema: int | None, local_names: dict[str, Any]) -> Ca
 
     def declare(cls: T) -> T:
         prepared = _prepare_class(cls, local_names)
-        kind = Kind(name, schema, prepared, formats_of(name, prepared))
+        formats = formats_of(name, prepared)
+        evolution = Evolution(prepared, formats, ignore, aliases)
+        kind = Kind(name, schema, prepared, evolution.guarded_formats(), evolution)
         existing = _by_name.get(name)
         if existing and type_name(existing.type) != type_name(prepared):
             text = f"`{name}` is already declared as {type_name(existing.type)}; "
@@ -166,7 +199,7 @@ def _prepare_class(cls: Any, local_names: dict[str, Any]) -> Any:
     if not isinstance(cls, type) or is_pydantic(cls):
         return cls
     try:
-        declared_hints = inspect.get_annotations(cls)
+        declared_hints = _annotations_of(cls)
         hints = typing.get_type_hints(
             cls, localns={**local_names, cls.__name__: cls}, include_extras=True
         )
@@ -184,6 +217,17 @@ def _prepare_class(cls: Any, local_names: dict[str, Any]) -> Any:
             f"{type_name(cls)} has no fields; add annotated fields, such as `x: int`"
         )
     return cls
+
+
+def _annotations_of(cls: type) -> dict[str, Any]:
+    """Return the annotations of a class, which may name the class before that name is bound."""
+    if sys.version_info >= (3, 14):
+        try:
+            return inspect.get_annotations(cls)
+        except NameError:
+            references = annotationlib.Format.FORWARDREF
+            cls.__annotations__ = annotationlib.get_annotations(cls, format=references)
+    return inspect.get_annotations(cls)
 
 
 _by_name: dict[str, Kind] = {}

@@ -3,11 +3,58 @@
 from __future__ import annotations
 
 import dataclasses
+import functools
 from collections import deque
-from collections.abc import Iterator
-from typing import Any
+from collections.abc import Callable, Iterator
+from itertools import chain, repeat
+from typing import Any, NamedTuple
 
 from msgspec.inspect import type_info
+
+
+class Group(NamedTuple):
+    """The objects of one class that a value has in one field, in any number of records."""
+
+    location: str
+    """The innermost field, such as `Line.cents`."""
+    cls: type
+    values: list[Any]
+
+
+def groups_of(value: object) -> Iterator[Group]:
+    """Yield all objects inside a value that are not primitives. The value must have no cycle.
+
+    Each step handles a whole group, which keeps the loops over the objects out of Python.
+    """
+    pending: list[tuple[str, list[Any]]] = [(type(value).__name__, [value])]
+    while pending:
+        location, values = pending.pop()
+        classes = set(map(type, values))
+        for cls in classes - _PRIMITIVES:
+            group: Any = values if len(classes) == 1 else [it for it in values if type(it) is cls]
+            yield Group(location, cls, group)
+            if issubclass(cls, _COLLECTIONS):
+                pending.append((location, list(chain.from_iterable(group))))
+                if issubclass(cls, dict):
+                    pending.append((location, list(chain.from_iterable(map(dict.values, group)))))
+            for name in attribute_names(cls) or ():
+                column = list(map(getattr, group, repeat(name), repeat(None)))
+                if not _PRIMITIVES.issuperset(map(type, column)):
+                    pending.append((f"{cls.__name__}.{name}", column))
+
+
+def _find_attribute_names(cls: Any) -> tuple[str, ...] | None:
+    if hasattr(cls, "model_fields"):
+        return (*cls.model_fields, "__pydantic_extra__")
+    if hasattr(cls, "__attrs_attrs__"):
+        return tuple(field.name for field in cls.__attrs_attrs__)
+    if dataclasses.is_dataclass(cls):
+        return tuple(field.name for field in dataclasses.fields(cls))
+    return getattr(cls, "__struct_fields__", None)
+
+
+attribute_names: Callable[[Any], tuple[str, ...] | None] = functools.cache(_find_attribute_names)
+"""Return the attributes that hold the fields of a record class, or `None` for any other class."""
 
 
 def without_root(value: Any) -> Any:

@@ -28,7 +28,7 @@ class Page(Generic[S]):
     entries: list[tuple[str, S]]
     """The keys and their states, in the order of the query."""
     undecodable: dict[str, str]
-    """The keys whose states cannot be decoded, with the errors."""
+    """With `strict=False`, the keys whose states cannot be decoded, with the errors."""
     next: str | None
     """The cursor for `after`, which is safe in a URL, or `None` on the last page."""
 
@@ -66,19 +66,19 @@ class QueryMethods(ABC):
         value changes between two pages may be missed or repeated.
 
         Raises:
-            IndexBuilding: The index does not cover all states yet.
+            IndexBuilding: The index does not cover all states yet, or its function has changed.
             ReadError: The query has failed. For a state that cannot be decoded, the error follows
                 all other states.
             AskError: No host has answered in time.
         """
-        page = await self.find_page(kind, state, **query)
+        page = await self.find_page(kind, state, strict=False, **query)
         undecodable = page.undecodable
         while True:
             for entry in page.entries:
                 yield entry
             if page.next is None:
                 break
-            page = await self.find_page(kind, state, after=page.next, **query)
+            page = await self.find_page(kind, state, after=page.next, strict=False, **query)
             undecodable = undecodable or page.undecodable
         _report(undecodable)
 
@@ -86,11 +86,11 @@ class QueryMethods(ABC):
         self, kind: str | EntityType[S, Any, Any], state: type[S], **query: Unpack[Query]
     ) -> Generator[tuple[str, S], None, None]:
         """Yield keys and states like `find`, but block the calling thread."""
-        page = self.find_page_blocking(kind, state, **query)
+        page = self.find_page_blocking(kind, state, strict=False, **query)
         undecodable = page.undecodable
         yield from page.entries
         while page.next is not None:
-            page = self.find_page_blocking(kind, state, after=page.next, **query)
+            page = self.find_page_blocking(kind, state, after=page.next, strict=False, **query)
             undecodable = undecodable or page.undecodable
             yield from page.entries
         _report(undecodable)
@@ -102,15 +102,18 @@ class QueryMethods(ABC):
         *,
         limit: int = 100,
         after: str | None = None,
+        strict: bool = True,
         **query: Unpack[Query],
     ) -> Page[S]:
         """Return one page of what `find` yields, with at most `limit` (0 to 1,000) states or 4 MiB.
 
         `after` is the `next` of the previous page. An invalid cursor raises `ValueError`. A limit
-        of 0 or less gives an empty page without `next`.
+        of 0 or less gives an empty page without `next`. A state that cannot be decoded raises
+        `ReadError`; with `strict=False`, it is in `undecodable` instead of `entries`.
         """
         arguments = _arguments(state, limit, after, query)
-        return _page(state, *await wait(self._running.find, entity_types(kind).kind, *arguments))
+        found = await wait(self._running.find, entity_types(kind).kind, *arguments)
+        return _page(state, *found, strict=strict)
 
     def find_page_blocking(
         self,
@@ -119,12 +122,14 @@ class QueryMethods(ABC):
         *,
         limit: int = 100,
         after: str | None = None,
+        strict: bool = True,
         **query: Unpack[Query],
     ) -> Page[S]:
         """Return a page like `find_page`, but block the calling thread."""
         self._check_may_block()
         arguments = _arguments(state, limit, after, query)
-        return _page(state, *wait_blocking(self._running.find, entity_types(kind).kind, *arguments))
+        found = wait_blocking(self._running.find, entity_types(kind).kind, *arguments)
+        return _page(state, *found, strict=strict)
 
 
 def _arguments(state: type, limit: int, after: str | None, query: Query) -> tuple[object, ...]:
@@ -135,13 +140,19 @@ def _arguments(state: type, limit: int, after: str | None, query: Query) -> tupl
     return options, accepted_names(state), time_limit(query.get("timeout", 5.0))
 
 
-def _page(state: type[S], rows: list[Any], errors: list[Any], cursor: str | None) -> Page[S]:
+def _page(
+    state: type[S], rows: list[Any], errors: list[Any], cursor: str | None, *, strict: bool
+) -> Page[S]:
     page: Page[S] = Page([], dict(errors), cursor)
     for key, stored in rows:
         try:
             page.entries.append((key, read_state(stored, state)))
         except ReadError as error:
             page.undecodable[key] = str(error)
+    if strict and page.undecodable:
+        key, cause = next(iter(page.undecodable.items()))
+        text = f"cannot read the state of {key!r}: {cause}; "
+        raise ReadError(text + "to skip such states in a page, pass `strict=False`")
     return page
 
 

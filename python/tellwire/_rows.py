@@ -6,21 +6,20 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple
 
 from tellwire import _native
+from tellwire._attributes import UndeclaredAttributes
 from tellwire._collections import (
     MAX_ID,
     Collection,
     Id,
-    Overlooked,
     RowPage,
     Span,
     V,
-    WatchedPage,
     check_id,
     declaration_of,
     decode_page,
     span_options,
 )
-from tellwire._errors import Error, MessageError, ReadError
+from tellwire._errors import Error, MessageError
 from tellwire._formats import has_load_hook, type_name
 from tellwire._port import wait
 from tellwire._states import StoredClass, encode
@@ -38,6 +37,7 @@ class _Read(NamedTuple):
     encoded: Encoded
     unknown: UnknownFields | None
     """The fields that only another version of the program knows."""
+    attributes: UndeclaredAttributes
 
 
 class Rows(Generic[Id, V]):
@@ -58,11 +58,12 @@ class Rows(Generic[Id, V]):
         values: StoredClass,
         open_turn: Callable[[], _native.Turn],
         objects: TurnObjects,
+        check_kept: Callable[[], None],
     ) -> None:
+        self._check_kept = check_kept
         self._collection: Collection[Id, V] = collection
         self._values, self._open_turn, self._objects = values, open_turn, objects
         self._has_put = False
-        self._overlooked = Overlooked()
         self._reads: dict[Id, list[_Read]] = {}
         self._read_bytes = 0
         self._has_lost_fields = False
@@ -77,6 +78,7 @@ class Rows(Generic[Id, V]):
             MessageError: The value is of another class, or could not be loaded again.
             Error: The ID, the value or the turn exceeds a limit, or the turn has ended.
         """
+        self._check_kept()
         check_id(self._collection, id)
         if type(value) not in self._values.classes:
             expected, found = type_name(self._values.classes[0]), type_name(type(value))
@@ -85,12 +87,14 @@ class Rows(Generic[Id, V]):
         reads = self._reads.get(id, [])
         # A new object counts as a copy of the value that was read last.
         read = next((each for each in reads if each.value is value), reads[-1] if reads else None)
+        self._values.check_unstored(value, read.attributes if read else None, encoded)
         self._values.reload(value, read.encoded if read else None, encoded)
         if self._has_lost_fields and not (read and read.value is value):
             raise Error("the turn has read too many rows with fields of another version to write")
         name, restored = self._collection.name, encoded
         if self._objects.has_unknown_fields:
-            unknown = read.unknown if read else None
+            unknown = read and read.unknown
+            unknown = unknown or UnknownFields(value, encoded, encoded, (name, id))
             restored = self._values.restore(unknown, value, encoded, self._objects)
         self._open_turn().set_row(name, id, restored)
         self._has_put = True
@@ -99,6 +103,7 @@ class Rows(Generic[Id, V]):
         """Remove a row. An unknown ID is ignored."""
         check_id(self._collection, id)
         self._open_turn().set_row(self._collection.name, id, None)
+        self._objects.remove((self._collection.name, id))
         self._reads.pop(id, None)
 
     async def clear(self) -> None:
@@ -112,6 +117,7 @@ class Rows(Generic[Id, V]):
                 has ended. No row is removed.
         """
         await wait(self._open_turn().clear_rows, declaration_of(self._collection))
+        self._objects.clear(self._collection.name)
         self._reads.clear()
 
     async def get(self, id: Id) -> V | None:
@@ -122,44 +128,39 @@ class Rows(Generic[Id, V]):
         """
         check_id(self._collection, id)
         successor = id + "\0" if isinstance(id, str) else None if id == MAX_ID else id + 1
-        page = await self.list(start=id, before=successor, limit=1, strict=True)
+        page = await self.list(start=id, before=successor, limit=1)
         return page.entries[0][1] if page.entries else None
 
-    async def list(self, *, strict: bool = False, **span: Unpack[Span]) -> RowPage[Id, V]:
+    async def list(self, *, strict: bool = True, **span: Unpack[Span]) -> RowPage[Id, V]:
         """Return a page of rows, sorted by ID.
 
         Select the rows by `prefix`, or by the range from `start` to `before`; `reverse=True` sorts
         downwards. A page has at most `limit` rows (up to 1,000, by default 100) or 4 MiB. `after` is
         the `next` of the previous page. A limit of 0 or less gives an empty page without `next`.
 
-        A row that cannot be decoded is in `undecodable` instead of `entries`, and the node warns
-        if the turn ends without reading `undecodable`. Pass `strict=True` if the turn needs every
-        row, for example for a sum.
+        With `strict=False`, a row that cannot be decoded is in `undecodable` instead of `entries`.
 
         Raises:
-            ReadError: The store has failed, or `strict` is set and a row cannot be decoded.
+            ReadError: The store has failed, or a row cannot be decoded.
         """
         options = span_options(self._collection, span)
-        page = decode_page(await wait(self._open_turn().list_rows, options), self._decode)
-        if not page.undecodable:
-            return page
-        if strict:
-            raise ReadError(f"failed to decode the row: {next(iter(page.undecodable.values()))}")
-        watched = WatchedPage(page.entries, page.undecodable, page.next)
-        watched.watch(self._overlooked)
-        return watched
+        page = await wait(self._open_turn().list_rows, options)
+        return decode_page(page, self._decode, strict=strict)
 
     def _decode(self, id: Id, stored: Encoded) -> Any:
         value = self._values.decode(stored)
-        encoded = encode(value)
+        stored, encoded = self._values.migrate(stored), encode(value)
         differs = stored[0] == encoded[0] and stored != encoded
-        unknown = UnknownFields(value, stored, encoded) if differs else None
+        origin = self._collection.name, id
+        unknown = UnknownFields(value, stored, encoded, origin) if differs else None
         unknown = unknown if unknown and unknown.names() else None
         if self._read_bytes > _MAX_READ_BYTES:
             self._has_lost_fields |= unknown is not None
-        elif unknown or has_load_hook(type(value)):
+            return value
+        attributes = self._values.attributes_of(value)
+        if unknown or attributes or has_load_hook(type(value)):
             self._read_bytes += len(stored[1])
-            self._reads.setdefault(id, []).append(_Read(value, encoded, unknown))
+            self._reads.setdefault(id, []).append(_Read(value, encoded, unknown, attributes))
             if unknown:
                 self._objects.add(unknown)
         return value

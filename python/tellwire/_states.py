@@ -7,10 +7,16 @@ import inspect
 import logging
 import typing
 from collections.abc import Callable, Iterable, Mapping
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, NamedTuple
 
 from tellwire import _native
+from tellwire._attributes import (
+    ClassWatch,
+    SharedAttributes,
+    UndeclaredAttributes,
+    shared_attributes,
+)
 from tellwire._errors import MessageError, safe_str
 from tellwire._formats import (
     Format,
@@ -23,14 +29,17 @@ from tellwire._formats import (
     type_name,
     without_values,
 )
-from tellwire._lost_changes import find_alterations, find_lost_change
+from tellwire._lost_changes import find_lost_change
 from tellwire._messages import kind_of, kinds_of, members_of
+from tellwire._parts import Group, groups_of
 from tellwire._stalls import WatchedThreads
 from tellwire._trees import Encoded
 from tellwire._unknown_fields import TurnObjects, UnknownFields
+from tellwire._zones import check_zones
 
 IndexFunction = Callable[[Any], str | Iterable[str] | None]
 _logger = logging.getLogger("tellwire")
+_NO_ATTRIBUTES = UndeclaredAttributes()
 
 
 class _Upgrade(NamedTuple):
@@ -62,7 +71,40 @@ class StoredClass:
             text = f"has a field with `exclude=True`, which an entity's {self.noun} would lose"
             raise MessageError(f"{type_name(cls)} {text}")
         self.wire_names = list(self.formats)
-        self._normalized_fields: set[str] = set()
+        self._hooked = {cls for cls in self.classes if is_pydantic(cls) or has_load_hook(cls)}
+        """The classes whose decoding may run the application's code."""
+        self._evolutions = {
+            name: kinds_of(cls)[0].evolution for name, cls in self._class_of.items()
+        }
+
+    @cached_property
+    def shared_attributes(self) -> list[SharedAttributes]:
+        """The class attributes of the classes, and of the classes inside them."""
+        layouts = [kinds_of(cls)[0].evolution.layout for cls in self.classes]
+        return shared_attributes(cls for layout in layouts for cls in layout.classes)
+
+    def migrate(self, stored: Encoded) -> Encoded:
+        """Apply the `ignore` and the `aliases` of its class to a value that can be decoded."""
+        return self._evolutions[stored[0]].migrate(stored)
+
+    def attributes_of(self, value: object) -> UndeclaredAttributes:
+        """Return the attributes that a value has just been decoded with, besides its fields."""
+        return UndeclaredAttributes(value if type(value) in self._hooked else None)
+
+    def check_unstored(
+        self, value: object, attributes: UndeclaredAttributes | None, encoded: Encoded
+    ) -> None:
+        """Raise if a value has a changed attribute or a time zone that `encoded` would lose."""
+        loaded: list[Group] = []
+
+        def reload() -> list[Group]:
+            if not loaded:
+                loaded.extend(groups_of(self._decode_again(value, encoded)))
+            return loaded
+
+        groups = list(groups_of(value))
+        (attributes or _NO_ATTRIBUTES).check(groups, reload)
+        check_zones(groups, reload if type(value) in self._hooked else None)
 
     def decode(self, encoded: Encoded) -> Any:
         """Decode a state, and upgrade it until it has a class that the handler takes."""
@@ -113,37 +155,41 @@ class StoredClass:
     def _check_hook(
         self, state: object, before: Encoded | None, after: Encoded, loaded: Encoded
     ) -> None:
-        """Raise if a load hook loses a change, and warn once per field that it normalizes."""
-        if not (alterations := find_alterations(state, before, after, loaded)):
-            return
+        """Raise if a load hook loses a change, instead of only normalizing it."""
 
         def load(encoded: Encoded) -> Encoded:
             return encode(self._decode_again(state, encoded))
 
-        if lost := find_lost_change(alterations, before, after, loaded, load):
+        if lost := find_lost_change(state, before, after, loaded, load):
             text = "would not load as the handler has left it, because a `__post_init__` "
-            raise MessageError(f"{lost.location} {text}changes it at each load")
-        for alteration in alterations:
-            if alteration.field not in self._normalized_fields:
-                self._normalized_fields.add(alteration.field)
-                text = "%s is stored as the handler has left it, but a `__post_init__` changes it "
-                _logger.warning(text + "at the next load", alteration.field)
+            raise MessageError(f"{lost} {text}changes it at each load; set it with a default")
 
     def rewrite(self, stored: Encoded, change: Callable[[Any], object]) -> Encoded:
         """Return a stored value after `change`, with the fields that this program does not know."""
-        value = self.decode(stored)
+        value, stored = self.decode(stored), self.migrate(stored)
+        attributes, objects = self.attributes_of(value), TurnObjects()
         is_upgraded = type(value) is not self._class_of[stored[0]]
         fmt = kind_of(value).formats[0] if is_upgraded else self.formats[stored[0]]
         before = fmt.wire_name, fmt.encode(value)
         unknown = UnknownFields(value, before if is_upgraded else stored, before)
-        if inspect.iscoroutine(result := change(value)):
+        objects.add(unknown)
+        watch = ClassWatch(self.shared_attributes)
+        try:
+            result = change(value)
+        finally:
+            watch.undo()
+        watch.check()
+        if inspect.iscoroutine(result):
             result.close()
             raise TypeError("`change` must be a plain function, not `async def`")
         if result is not value and type(result) in self.classes:
             raise TypeError("`change` must change the state in place, instead of returning a copy")
         after = fmt.wire_name, fmt.encode(value)
+        self.check_unstored(value, attributes, after)
         self.reload(value, before, after)
-        return self.restore(unknown, value, after)
+        restored = self.restore(unknown, value, after, objects)
+        objects.check()
+        return restored
 
     def verify(self, stored: Encoded) -> Any:
         """Return a stored state, or raise if it cannot be loaded or would be misread."""
@@ -151,7 +197,7 @@ class StoredClass:
         self.reload(state, encoded := encode(state), encoded)
         if type(state) is not self._class_of[stored[0]]:
             return state
-        unknown = UnknownFields(state, stored, (stored[0], fmt.encode(state)))
+        unknown = UnknownFields(state, self.migrate(stored), (stored[0], fmt.encode(state)))
         if (trimmed := unknown.without_overriding_keys()) and not self._decodes_to(state, trimmed):
             text = "stores a value under two names or spellings, and the outdated one is read"
             raise MessageError(f"this {type(state).__name__} {text}")
@@ -205,7 +251,7 @@ class StoredClass:
 
     def _with_unknown_fields(self, state: object, stored: Encoded, encoded: Encoded) -> Encoded:
         source = self.formats[stored[0]]
-        unknown = UnknownFields(state, stored, (stored[0], source.encode(state)))
+        unknown = UnknownFields(state, self.migrate(stored), (stored[0], source.encode(state)))
         # Such a field in an operator's replacement may be a typo, and JSON does not tell its type.
         if source.codec == "json" and (names := unknown.names()):
             raise MessageError(f"{type(state).__name__} has no field {names[0]!r} on this host")
@@ -227,10 +273,11 @@ class StateClass(StoredClass):
         self._failed_indexes: set[str] = set()
         self.new = self.classes[0]
         try:
-            self.initial = encode(self.new())
+            self.initial = encode(initial := self.new())
         except (TypeError, ValueError) as error:
             text = f"{type_name(self.new)} needs a default for each field, to be the state "
             raise MessageError(f"{text}of a new entity: {error}") from error
+        self.check_unstored(initial, UndeclaredAttributes(initial), self.initial)
 
     def check(self, state: object, before: Encoded, after: Encoded) -> list[list[str]]:
         """Return the index values of a new state, or raise if it would not load as it is.

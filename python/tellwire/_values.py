@@ -27,6 +27,7 @@ from tellwire._messages import (
     kind_of_value,
     members_of,
 )
+from tellwire._numbers import check_finite, whole_float_decoder
 
 T = TypeVar("T")
 E = TypeVar("E")
@@ -243,7 +244,10 @@ def _has_json(value: Any) -> bool:
 
 
 def _encode(codec: str, value: Any) -> bytes:
-    payload: bytes = MODULES[codec].encode(_to_builtins(codec, value))
+    builtins = _to_builtins(codec, value)
+    payload: bytes = MODULES[codec].encode(builtins)
+    if codec == "json" and b"null" in payload:
+        check_finite(builtins)
     return payload
 
 
@@ -284,7 +288,7 @@ def _decode(codec: str, payload: Any, annotation: Any) -> Any:
         return None if is_none else _decode(codec, payload, present)
     (item_type,) = typing.get_args(annotation) if typing.get_origin(annotation) is list else (int,)
     if item_type in _PRIMITIVES:
-        return decode(payload, type=annotation)
+        return whole_float_decoder(functools.partial(decode, type=annotation), codec)(payload)
     return [_decode(codec, item, item_type) for item in decode(payload, type=list[msgspec.Raw])]
 
 

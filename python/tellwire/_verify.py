@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Sequence
-from dataclasses import dataclass
-from functools import partial
+from contextlib import suppress
+from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
 import msgspec
@@ -30,6 +31,8 @@ class VerifyReport:
     text: str
     other_kinds: list[str] | None = None
     """If nothing is stored for the kind, up to 100 kinds that have data, as after a renaming."""
+    ignore: dict[str, list[str]] = field(default_factory=dict)
+    """For each manifest that is stored with unknown fields, the `ignore` that covers them."""
 
     def __str__(self) -> str:
         return self.text
@@ -39,7 +42,28 @@ def verify(kind: HostedKind, store: _native.Store) -> VerifyReport:
     """Decode all stored states, rows and messages of a kind."""
     names = [(fmt.wire_name, each.schema) for each in declared() for fmt in each.formats]
     collections = list(map(declaration_of, kind.collections))
-    return VerifyReport(**store.verify(kind.kind.name, names, collections, partial(_check, kind)))
+    ignore: dict[str, list[str]] = {}
+
+    def check(role: str, collection: str | None, value: Encoded) -> _Checked:
+        _add_unknown_fields(ignore, value)
+        return _check(kind, role, collection, value)
+
+    report = store.verify(kind.kind.name, names, collections, check)
+    for name, paths in ignore.items():
+        report["text"] += (
+            f"\n`{name}` is stored with unknown fields; unless they were renamed or belong to a "
+            f"newer build, declare it with `ignore={json.dumps(paths)}`"
+        )
+    return VerifyReport(**report, ignore=ignore)
+
+
+def _add_unknown_fields(ignore: dict[str, list[str]], value: Encoded) -> None:
+    if (known := format_named(value[0])) is None:
+        return
+    name, evolution = known[0].name, known[0].evolution
+    with suppress(Exception):  # `_check` reports a value that cannot be decoded.
+        if paths := evolution.unknown_paths(value):
+            ignore[name] = sorted(paths.union(ignore.get(name, evolution.ignore)))[:_MAX_PATHS]
 
 
 class _Checked(NamedTuple):
@@ -95,3 +119,6 @@ def _cause(error: Exception) -> str:
     if not is_known or error.__cause__ is not None:
         return type(error.__cause__ or error).__name__
     return safe_str(without_values(error))
+
+
+_MAX_PATHS = 200

@@ -173,15 +173,25 @@ async def test_clear_removes_the_earlier_rows_of_one_collection() -> None:
         assert await chat.read(Count) == Count(3)
 
 
-async def test_put_that_forget_discards_is_reported(caplog) -> None:
+async def test_put_after_forget_fails_the_turn() -> None:
     async def start_over(state, cx) -> None:
         cx.forget()
+        with pytest.raises(tellwire.Error, match="after `forget`"):
+            await append(state, cx)
+
+    async def append_and_forget(state, cx) -> None:
         await append(state, cx)
+        cx.forget()
 
     host = Host()
     async with host.node:
-        await host.run(start_over)
-    assert "entity.rows_discarded" in caplog.text
+        chat = host.node.entity("chat", "ada")
+        await host.run(append)
+        with pytest.raises(tellwire.ActorFailed, match="after `forget`"):
+            await host.run(start_over)
+        assert len((await chat.read_rows(LINES)).entries) == 1
+        await host.run(append_and_forget)
+        assert (await chat.read_rows(LINES)).entries == []
 
 
 async def test_invalid_calls_raise_and_stage_nothing() -> None:
@@ -220,8 +230,7 @@ async def test_rows_of_an_older_class_need_an_upgrade(tmp_path) -> None:
         return SignedLine(line.text, "unknown")
 
     async def read(_, cx) -> tellwire.RowPage:
-        page = await cx.rows(signed).list()
-        return tellwire.RowPage(page.entries, page.undecodable, page.next)
+        return await cx.rows(signed).list(strict=False)
 
     old = Host(store=tmp_path / "store")
     async with old.node:
@@ -295,54 +304,34 @@ async def add_undecodable_row(_, cx) -> None:
     cx._turn.set_row("lines", 1, ("messagepack:rows.v1.Line", msgpack.encode({"text": 7})))
 
 
-async def test_strict_list_fails_the_turn_on_an_undecodable_row() -> None:
+async def test_list_fails_the_turn_on_an_undecodable_row() -> None:
     async def count(state, cx) -> None:
-        assert (await cx.rows(LINES).list(before=1, strict=True)).entries == [(0, Line("a"))]
-        state.lines = len((await cx.rows(LINES).list(strict=True)).entries)
+        assert (await cx.rows(LINES).list(before=1)).entries == [(0, Line("a"))]
+        state.lines = len((await cx.rows(LINES).list()).entries)
 
     host = Host()
     async with host.node:
+        chat = host.node.entity("chat", "ada")
         await host.run(add_undecodable_row)
-        with pytest.raises(tellwire.ActorFailed, match="ReadError"):
+        with pytest.raises(tellwire.ActorFailed, match=r"ReadError.*strict=False"):
             await host.run(count)
-        assert await host.node.entity("chat", "ada").read(Count) == Count(0)
+        assert await chat.read(Count) == Count(0)
+        with pytest.raises(tellwire.ReadError, match="strict=False"):
+            await chat.read_rows(LINES)
 
 
-async def test_turn_that_handles_undecodable_rows_is_not_reported(caplog) -> None:
-    async def handle(_, cx) -> None:
-        page = await cx.rows(LINES).list()
-        assert page == tellwire.RowPage([(0, Line("a"))], {1: page.undecodable[1]}, None)
-        await cx.rows(LINES).list(before=1)
+async def test_lenient_page_lists_its_undecodable_rows() -> None:
+    async def handle(_, cx) -> tellwire.RowPage:
         with pytest.raises(tellwire.ReadError):
             await cx.rows(LINES).get(1)
-        with pytest.raises(tellwire.ReadError):
-            await cx.rows(LINES).list(strict=True)
+        return await cx.rows(LINES).list(strict=False)
 
     host = Host()
     async with host.node:
         await host.run(add_undecodable_row)
-        await host.run(handle)
-    assert not [each for each in caplog.records if hasattr(each, "tellwire_collection")]
-    assert "entity.rows_overlooked" not in caplog.text
-
-
-@pytest.mark.parametrize("refuses", [False, True], ids=["commit", "refusal"])
-async def test_turn_that_overlooks_undecodable_rows_is_reported(caplog, refuses) -> None:
-    async def count(state, cx) -> None:
-        state.lines += len((await cx.rows(LINES).list()).entries)
-        if refuses:
-            raise tellwire.Refuse
-
-    host = Host()
-    async with host.node:
-        await host.run(add_undecodable_row)
-        for _ in range(2):
-            await host.run(count)
-        assert await host.node.entity("chat", "ada").read(Count) == Count(0 if refuses else 2)
-        (warning,) = [each for each in caplog.records if hasattr(each, "tellwire_collection")]
-        assert (warning.levelname, warning.tellwire_collection) == ("WARNING", "lines")
-        assert "`lines`" in await host.node.cluster.explain()
-    assert "entity.rows_overlooked" in caplog.text
+        read = await host.node.entity("chat", "ada").read_rows(LINES, strict=False)
+        for page in (read, await host.run(handle)):
+            assert (page.entries, list(page.undecodable)) == ([(0, Line("a"))], [1])
 
 
 async def stored_rows(cx, collection) -> dict:
@@ -402,11 +391,11 @@ async def test_clear_ends_inheritance_by_id_but_not_by_identity() -> None:
         a, _, c = [line for _, line in (await lines.list()).entries]
         await lines.clear()
         lines.put(0, a)
-        lines.put(1, Line("b"))
+        lines.put(1, Line("new"))
         names.put("c", c)
 
     _, lines, names = await after_moves(move, "")
-    assert (lines, names) == ({0: signed("a"), 1: {"text": "b"}}, {"c": signed("c")})
+    assert (lines, names) == ({0: signed("a"), 1: {"text": "new"}}, {"c": signed("c")})
 
 
 async def test_copy_inherits_unknown_fields_although_its_original_has_moved_to_a_row() -> None:
@@ -426,6 +415,43 @@ async def test_copy_inherits_unknown_fields_although_its_original_has_moved_to_a
     assert state == [signed("s")]
     assert lines == {0: signed("a"), 1: signed("b"), 2: signed("c")}
     assert names == {"a": signed("a"), "s": signed("s")}
+
+
+async def change_a_copy(_, lines, names) -> None:
+    lines.put(0, replace(await lines.get(0), text="changed"))
+
+
+async def move_a_copy(state, lines, names) -> None:
+    state.lines.append(replace(await lines.get(0)))
+    lines.remove(0)
+
+
+async def move_a_copy_after_clear(_, lines, names) -> None:
+    line = await lines.get(0)
+    await lines.clear()
+    names.put("a", replace(line))
+
+
+async def archive_a_copy(state, lines, names) -> None:
+    names.put("s", replace(state.lines.pop()))
+
+
+@pytest.mark.parametrize(
+    "move", [change_a_copy, move_a_copy, move_a_copy_after_clear, archive_a_copy]
+)
+async def test_copy_that_would_drop_unknown_fields_fails_the_turn(move) -> None:
+    with pytest.raises(tellwire.ActorFailed, match="field `author`"):
+        await after_moves(move, "s")
+
+
+async def test_new_record_may_take_the_place_of_one_that_has_moved() -> None:
+    async def move(state, lines, names) -> None:
+        old, state.lines[0] = state.lines[0], Line("new")
+        names.put("s", old)
+        names.put("copy", replace(await lines.get(0), text="copy"))
+
+    state, _, names = await after_moves(move, "s")
+    assert (state, names) == ([{"text": "new"}], {"s": signed("s"), "copy": {"text": "copy"}})
 
 
 async def test_python_and_rust_read_each_others_rows(programs: Programs, tmp_path) -> None:

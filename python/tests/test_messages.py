@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import pathlib
+import sys
 from typing import Any
 
 import pytest
@@ -239,3 +240,38 @@ def test_unexpected_reply_sets_may_have_run() -> None:
 def test_union_members_share_a_manifest() -> None:
     assert kind_of(Circle(1.0)).name == kind_of(Square(1)).name == "embed.v1.Shape"
     assert Shape == Circle | Square
+
+
+RECURSIVE = """
+import attrs, dataclasses, msgspec, pydantic, tellwire
+
+@tellwire.model("test.v1.Comment")
+{}
+    replies: list[Comment]
+    quote: Comment | None = None
+"""
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="needs the lazy annotations of Python 3.14")
+@pytest.mark.parametrize("is_local", [False, True])
+@pytest.mark.parametrize(
+    "header",
+    [
+        "class Comment:",
+        "@dataclasses.dataclass\nclass Comment:",
+        "@dataclasses.dataclass(slots=True)\nclass Comment:",
+        "@attrs.define\nclass Comment:",
+        "class Comment(msgspec.Struct):",
+        "class Comment(pydantic.BaseModel):",
+    ],
+)
+def test_class_may_name_itself_without_quotes(header: str, is_local: bool) -> None:
+    source, names = RECURSIVE.format(header), {"__name__": __name__}
+    if is_local:
+        body = source.replace("\n", "\n    ")
+        source = f"def declare():{body}return Comment\nComment = declare()"
+    exec(compile(source, "comment.py", "exec", dont_inherit=True), names)
+    leaf = names["Comment"](replies=[])
+    comment = names["Comment"](replies=[leaf], quote=leaf)
+    for fmt in kind_of(comment).formats:
+        assert fmt.decode(fmt.encode(comment)) == comment

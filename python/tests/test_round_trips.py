@@ -27,9 +27,9 @@ class Kind:
     def __init__(self, store) -> None:
         self._store, self._manifest = store, f"trips.v1.State{next(_numbers)}"
 
-    def node(self, cls, change=lambda _: None) -> tellwire.Node:
+    def node(self, cls, change=lambda _: None, **declaration) -> tellwire.Node:
         cls.__name__ = "State"
-        state_class = tellwire.model(self._manifest)(cls)
+        state_class = tellwire.model(self._manifest, **declaration)(cls)
 
         def handle(state: state_class, _: Step) -> None:
             change(state)
@@ -38,9 +38,9 @@ class Kind:
         node.entities("kind", store=self._store, readable=True)(handle)
         return node
 
-    async def run(self, cls, change=lambda _: None, turns: int = 1) -> Any:
+    async def run(self, cls, change=lambda _: None, turns: int = 1, **declaration) -> Any:
         """Run turns, and return the stored state."""
-        async with self.node(cls, change) as node:
+        async with self.node(cls, change, **declaration) as node:
             for _ in range(turns):
                 await node.entity("kind", "a").ask(Step(), timeout=30)
             return await node.entity("kind", "a").read(cls, timeout=30)
@@ -244,7 +244,7 @@ async def test_change_that_a_load_normalizes_is_accepted(kind, cls):
     assert state.lines[0].cents == 1
 
 
-async def test_each_normalized_field_causes_one_warning(kind, caplog):
+async def test_normalized_fields_cause_no_warning(kind, caplog):
     @dataclasses.dataclass
     class Recent:
         lines: list[int] = dataclasses.field(default_factory=list)
@@ -260,15 +260,12 @@ async def test_each_normalized_field_causes_one_warning(kind, caplog):
 
     state = await kind.run(Recent, change, turns=5)
     assert (state.lines, state.email) == ([4, 5], "ada")
-    warned = [record.args for record in caplog.records if record.name == "tellwire"]
-    assert sorted(warned) == [("State.email",), ("State.lines",)]
+    assert not [record for record in caplog.records if record.name == "tellwire"]
 
 
 @pytest.mark.parametrize("counts_first", [True, False])
 @pytest.mark.parametrize("is_init", [True, False])
-async def test_field_that_is_derived_from_a_trimmed_list_is_accepted(
-    kind, caplog, is_init, counts_first
-):
+async def test_field_that_is_derived_from_a_trimmed_list_is_accepted(kind, is_init, counts_first):
     @dataclasses.dataclass
     class Recent:
         items: list[int] = dataclasses.field(init=is_init, default_factory=list)
@@ -283,17 +280,15 @@ async def test_field_that_is_derived_from_a_trimmed_list_is_accepted(
         state.count += 1
 
     assert (await kind.run(Recent, add, turns=5)).items == [1, 1]
-    assert ("State.items",) in [record.args for record in caplog.records]
 
 
-async def test_reset_field_beside_a_lasting_change_causes_a_warning(kind, caplog):
+async def test_reset_field_beside_a_lasting_change_fails_the_turn(kind):
     @dataclasses.dataclass
     class Cached(Resetting):
         note: str = ""
 
-    state = await kind.run(Cached, assign(note="kept", cents=7))
-    assert (state.note, state.cents) == ("kept", 0)
-    assert ("State.cents",) in [record.args for record in caplog.records]
+    with pytest.raises(tellwire.ActorFailed, match=r"State\.cents"):
+        await kind.run(Cached, assign(note="kept", cents=7))
 
 
 async def test_normalized_field_does_not_hide_a_lost_change(kind):

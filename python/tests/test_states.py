@@ -100,7 +100,9 @@ async def test_old_states_are_upgraded_for_turns_readers_and_a_new_index(tmp_pat
         await rename(node, "001", "!")
         with pytest.raises(tellwire.ActorFailed, match="upgrades"):
             await rename(node, "000", "!")
-        page = await node.find_page("chat", ChatV1, limit=1000, timeout=30)
+        with pytest.raises(tellwire.ReadError, match="strict=False"):
+            await node.find_page("chat", ChatV1, timeout=30)
+        page = await node.find_page("chat", ChatV1, limit=1000, strict=False, timeout=30)
         assert (len(page.entries), list(page.undecodable)) == (249, ["000"])
         with pytest.raises(tellwire.ReadError, match="'000'"):
             [entry async for entry in node.find("chat", ChatV1, timeout=30)]

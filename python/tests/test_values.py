@@ -4,7 +4,6 @@ import asyncio
 import dataclasses
 import datetime
 import decimal
-import logging
 import math
 import subprocess
 import sys
@@ -212,7 +211,7 @@ def test_composites_and_numpy_scalars_are_replies() -> None:
     run(test)
 
 
-def test_sender_learns_which_field_has_the_wrong_type(caplog: pytest.LogCaptureFixture) -> None:
+def test_sender_learns_which_field_has_the_wrong_type() -> None:
     @tellwire.message("test.v1.Order")
     class Order:
         count: int
@@ -221,12 +220,15 @@ def test_sender_learns_which_field_has_the_wrong_type(caplog: pytest.LogCaptureF
         @a.actor("/user/orders")
         async def orders(order: Order) -> None: ...
 
-        with pytest.raises(tellwire.AskError, match=r"Expected `int`, got `str`.*count"):
-            await remote_ref(a, b, "/user/orders").ask(Order("three"))
+        ref, cause = remote_ref(a, b, "/user/orders"), r"Expected `int`, got `str`.*count"
+        for _ in range(2):
+            with pytest.raises(tellwire.MessageError, match=cause):
+                ref.tell(Order("three"))
+        await ref.ask(Order(3))
+        with pytest.raises(tellwire.AskError, match=cause):
+            await ref.ask(Order("three"))
 
-    with caplog.at_level(logging.WARNING):
-        run(test)
-    assert "message does not match its class: Order" in caplog.text
+    run(test)
 
 
 def test_mypy_accepts_a_pydantic_model_and_infers_item_types(tmp_path: Path) -> None:

@@ -59,7 +59,7 @@ class Conversations:
                 raise Refuse(Err("the previous answer is not finished"))
             cx.rows(EARLIER).put(state.number, state.latest)
             state.number += 1
-        recent = await cx.rows(EARLIER).list(start=state.number - 2)
+        recent = await cx.rows(EARLIER).list(start=state.number - 2, strict=False)
         if recent.undecodable:
             logging.warning("the prompt lacks earlier exchanges that cannot be decoded")
         history = [(each.question, each.answer) for _, each in recent.entries if each.answer]
