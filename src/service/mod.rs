@@ -67,6 +67,8 @@ const SERVICES: &[ServicePlan] = &[
     #[cfg(feature = "entities")]
     entity::SCHEDULES,
     #[cfg(feature = "entities")]
+    entity::INDEX_PROBES,
+    #[cfg(feature = "entities")]
     entity::RELAYED_HINTS,
     #[cfg(feature = "entities")]
     entity::CANCELLATION_HINTS,

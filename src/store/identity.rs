@@ -1,16 +1,21 @@
-//! The ID of an open store, and its part in a [copy](super::transfer).
+//! The ID of an open store, its hosts, and its part in a [copy](super::transfer).
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::RwLock;
 
-/// The properties of an open store that change only when it is copied, or receives a copy.
+use crate::address::Address;
+
+/// The properties of an open store that are independent of its rows.
 #[derive(Debug, Default)]
 pub(crate) struct Identity {
     id: RwLock<u128>,
     is_unfinished: AtomicBool,
     is_locked: AtomicBool,
     access: Access,
+    first_host: OnceLock<Address>,
+    has_several_hosts: AtomicBool,
 }
 
 /// The operations for which a store was opened.
@@ -58,6 +63,16 @@ impl Identity {
     pub(super) fn finish_copy(&self, id: u128) {
         self.set_id(id);
         self.is_unfinished.store(false, Ordering::Release);
+    }
+
+    pub(super) fn add_host(&self, node: &Address) {
+        let is_other = self.first_host.get_or_init(|| node.clone()) != node;
+        self.has_several_hosts.fetch_or(is_other, Ordering::Relaxed);
+    }
+
+    pub(super) fn has_other_host(&self, node: &Address) -> bool {
+        self.has_several_hosts.load(Ordering::Relaxed)
+            || self.first_host.get().is_some_and(|first| first != node)
     }
 
     pub(super) fn is_locked(&self) -> bool {

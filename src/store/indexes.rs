@@ -7,6 +7,8 @@
 //! - A *build* visits the states that were written before the registration.
 //! - An index is complete if its build has finished and it has no placeholder. A query checks that
 //!   in the snapshot from which it reads.
+//! - A host that finds entries of another function sets the [`stale_cursor`], so the index counts
+//!   as incomplete until it has been built again.
 
 use std::sync::Arc;
 
@@ -137,6 +139,17 @@ impl Store {
     }
 }
 
+impl IndexStatus {
+    /// Returns whether the index has the [`stale_cursor`].
+    pub(crate) fn is_marked(&self) -> bool {
+        self.cursor.as_ref().is_some_and(|cursor| *cursor == stale_cursor())
+    }
+
+    pub(crate) fn is_building(&self) -> bool {
+        self.cursor.is_some() && !self.is_marked()
+    }
+}
+
 impl IndexRange {
     /// Returns the range of the placeholders after a key.
     pub(crate) fn placeholders(name: &Arc<str>, after: String) -> Self {
@@ -160,8 +173,16 @@ impl IndexRange {
     }
 }
 
+/// Returns the cursor of an index that waits for its rebuild. It must be the same in every release.
+///
+/// The cursor is longer than any key. It lies in the last slot, so that a host of an earlier
+/// release, which takes it for the position of a build, has almost no states to visit.
+pub(crate) fn stale_cursor() -> String {
+    "~".repeat(513) + "stale 15647"
+}
+
 /// Returns the slot in which [`Scope::After`] begins.
-pub(super) fn first_slot(after: &str) -> u16 {
+pub(crate) fn first_slot(after: &str) -> u16 {
     if after.is_empty() { 0 } else { slot_of(after) }
 }
 

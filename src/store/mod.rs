@@ -24,6 +24,7 @@ mod delta;
 pub(crate) mod directory;
 mod entities;
 mod health;
+mod hosts;
 pub(crate) mod id_types;
 mod identity;
 pub(crate) mod indexes;
@@ -61,14 +62,15 @@ pub(crate) use self::backend::{
     Backend, Capabilities, DELETED_FORMAT, JournalCache, LaggingFollower, OffsetStorage, Session,
 };
 use self::blocking::{WRITE_QUEUE_CAPACITY, recv_from_thread};
+pub(crate) use self::clock::age_of;
 pub(crate) use self::delta::{PartDelta, VersionEntry, fork_part_id, fork_start};
 pub(crate) use self::entities::{EncodedState, Version, slot_of};
 pub(crate) use self::journals::{
-    DeliveryTask, Journals, OpenJournal, RetentionHold, TailedJournal,
+    DeliveryTask, JournalUse, Journals, OpenJournal, RetentionHold, TailedJournal,
 };
 pub(crate) use self::op::{
-    FormatName, Outcome, Write, WriteError, WriteOp, is_snapshot_follower, new_follower_marker,
-    snapshot_follower,
+    FormatName, Outcome, SYNC_FOLLOWER, Write, WriteError, WriteOp, is_snapshot_follower,
+    new_follower_marker, snapshot_follower, snapshot_name,
 };
 pub(crate) use self::position::{
     Gaps, Position, StoredPosition, eq_ignoring_term, key_without_term, was_handled,
@@ -199,6 +201,25 @@ pub enum StoreError {
         /// The name of the journal.
         journal: String,
     },
+    /// A journal cannot both be [synced](crate::service::journal::Journal::sync) and have the
+    /// policy [`Retention::UntilConfirmed`]. This is a programming error.
+    #[error(
+        "journal `{journal}` cannot be synced and use `Retention::UntilConfirmed`, which deletes \
+         records that no peer has received; keep all records, or use `Retention::For`; if the \
+         journal is no longer synced, remove its follower `{SYNC_FOLLOWER}`"
+    )]
+    Synced {
+        /// The name of the journal.
+        journal: String,
+    },
+    /// A transaction was to mark a record of a [worker
+    /// group](crate::service::journal::Journal::share) as handled. Nothing was written. This is a
+    /// programming error.
+    #[error(
+        "`handled` cannot detect duplicates in a worker group; use `follow` with `named` instead \
+         of `share`, or remove `handled` and make the handler idempotent"
+    )]
+    SharedRecord,
     /// A conditional write was refused, because the next record would not have had the expected
     /// number. Nothing was written.
     #[error(

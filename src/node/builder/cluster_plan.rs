@@ -146,6 +146,9 @@ impl ClusterPlan {
         let join = self.settings.join.clone();
         let profile = self.profile()?;
         let may_get_seeds = source.is_some() || known.file.is_some();
+        let expects_others = may_get_seeds
+            || known.members_file.is_some()
+            || seeds.iter().any(|seed| seed != local.address());
         let is_standalone = self.without_seeds == WithoutSeeds::StandsAlone;
         // A node without any source of seeds acts as a seed for other nodes.
         let is_seed = seeds.is_empty() && !is_standalone && !may_get_seeds;
@@ -209,6 +212,9 @@ impl ClusterPlan {
             _ => {}
         }
         let (cluster, channels) = Cluster::new(&machine, profile, rules, settings, failover);
+        if expects_others {
+            cluster.expect_others();
+        }
         if let Some(sink) = self.sink {
             return Ok(Prepared { cluster, sink, tasks: None, members_file: None });
         }

@@ -54,7 +54,7 @@ mod updates;
 mod view;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::RwLock;
@@ -144,6 +144,8 @@ struct HandleShared {
     succession: Arc<SuccessionHandle>,
     /// The seeds that this node was last given to join through.
     given_seeds: watch::Sender<SeedList>,
+    /// Whether the node has been told to look for other nodes, instead of only admitting them.
+    may_join_others: AtomicBool,
     /// The description of the seed source, if its last lookup returned no seeds.
     empty_source: watch::Sender<Option<String>>,
     /// The profile that this node advertises.
@@ -319,6 +321,7 @@ impl Cluster {
             failover,
             succession,
             given_seeds,
+            may_join_others: AtomicBool::new(false),
             empty_source: watch::Sender::default(),
             profile: profile.into(),
             detection_time: machine.detection_time(),
@@ -362,6 +365,17 @@ impl Cluster {
     /// Returns the profile that this node advertises, whether or not the node is in a cluster.
     pub(crate) fn profile(&self) -> &Arc<Profile> {
         &self.shared.profile
+    }
+
+    /// Returns whether the node has seeds other than itself, or a source of such seeds.
+    #[cfg(feature = "entities")]
+    pub(crate) fn may_join_others(&self) -> bool {
+        self.shared.may_join_others.load(Ordering::Relaxed)
+    }
+
+    /// Records that the node has seeds other than itself, or a source of such seeds.
+    pub(crate) fn expect_others(&self) {
+        self.shared.may_join_others.store(true, Ordering::Relaxed);
     }
 
     /// Returns the expected time from a member's crash until the member is marked unreachable.
@@ -488,7 +502,11 @@ impl Cluster {
     #[inline]
     async fn join_through(&self, seeds: Vec<Address>, is_one_time: bool) -> Result<(), JoinError> {
         let given_seeds = seeds.clone();
-        let is_initial = self.phase() == Phase::Idle && !is_one_time;
+        let is_idle = self.phase() == Phase::Idle;
+        let is_initial = is_idle && !is_one_time;
+        if is_idle && seeds.iter().any(|seed| seed != self.shared.local.address()) {
+            self.expect_others();
+        }
         self.ask(|done| ClusterCommand::Join { seeds, is_one_time, done }).await??;
         self.shared.given_seeds.send_modify(|list| {
             let part = if is_initial { &mut list.begun } else { &mut list.told };

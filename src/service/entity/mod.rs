@@ -126,6 +126,14 @@ pub(super) const SCHEDULES: ServicePlan = ServicePlan {
     start: schedules::start,
 };
 
+/// The service through which hosts agree to rebuild a stale index.
+pub(super) const INDEX_PROBES: ServicePlan = ServicePlan {
+    path: Some(host::index_probe::PATH),
+    codecs: codecs![host::index_probe::IndexProbe, host::index_probe::IndexConsent],
+    allowed_senders: Peers::Members,
+    start: host::index_probe::start,
+};
+
 /// The messages of idempotent asks, which go to the path of a kind.
 pub(super) const IDEMPOTENT_ASKS: ServicePlan = ServicePlan {
     path: None,

@@ -73,6 +73,11 @@ pub(crate) trait Backend:
         self.identity().id()
     }
 
+    /// Returns whether the data is in a file that only this process has open. Cached.
+    fn is_file(&self) -> bool {
+        false
+    }
+
     /// Returns whether the store holds states of this kind that no other process can read.
     fn has_local_states(&self, _kind: &str) -> bool {
         false

@@ -64,41 +64,40 @@ impl Deploys {
     }
 }
 
-on_stores!(first_commit_of_an_activation_writes_its_entries: simulated, file, postgres);
+on_stores!(first_commit_of_an_activation_writes_its_entries: postgres);
 async fn first_commit_of_an_activation_writes_its_entries(site: Site) {
     let mut deploys = Deploys::new(&site).await;
-    deploys.deploy(&[("status", |_| vec!["open".into()])]).await;
-    assert!(deploys.set("a", 1).await && deploys.set("b", 1).await);
+    let status: (&str, Values) = ("status", |_| vec!["open".into()]);
+    let edit = || site.sql("UPDATE tellwire.index_entries SET value = 'edited' WHERE key = 'a'");
+    deploys.deploy(&[status]).await;
+    assert!(deploys.set("a", 1).await);
+    deploys.deploy(&[status]).await;
+    assert!(deploys.set("b", 1).await);
     assert_eq!(deploys.keys("status", "open").await, ["a", "b"]);
-    deploys.deploy(&[("status", |_| vec!["OPEN".into()])]).await;
+    edit();
     // The first turn changes nothing, and so commits nothing.
     assert!(deploys.set("a", 1).await && deploys.set("a", 2).await);
-    assert_eq!(deploys.keys("status", "OPEN").await, ["a"]);
-    assert_eq!(deploys.keys("status", "open").await, ["b"]);
+    assert_eq!(deploys.keys("status", "open").await, ["a", "b"]);
 
     // Later commits skip unchanged entries, so they do not notice this edit.
-    if site.sql("UPDATE tellwire.index_entries SET value = 'edited' WHERE key = 'a'").is_some() {
-        assert!(deploys.set("a", 3).await);
-        assert_eq!(deploys.keys("status", "edited").await, ["a"]);
-    }
+    edit();
+    assert!(deploys.set("a", 3).await);
+    assert_eq!(deploys.keys("status", "edited").await, ["a"]);
 }
 
-on_stores!(changed_function_is_reported_until_a_reindex: simulated, file, postgres);
-async fn changed_function_is_reported_until_a_reindex(site: Site) {
+on_stores!(first_answer_after_a_changed_function_is_exact: simulated, file, postgres);
+async fn first_answer_after_a_changed_function_is_exact(site: Site) {
     let mut deploys = Deploys::new(&site).await;
     deploys.deploy(&[("status", |_| Vec::new())]).await;
     assert!(deploys.set("a", 1).await);
     assert!(deploys.keys("status", "open").await.is_empty());
     let changes: [Values; 3] = [|_| vec!["open".into()], |_| vec!["OPEN".into()], |_| Vec::new()];
     for values in changes {
-        let counters = deploys.deploy(&[("status", values)]).await;
-        let stale = eventually(async || problem(&deploys.node, Code::EntityIndexStale).await).await;
-        assert_mentions(&stale, "tellwire reindex counter");
-        counters.reindex().await.unwrap();
-        eventually(async || (!deploys.is_stale().await).then_some(())).await;
-        for value in values(&1) {
-            assert_eq!(deploys.keys("status", &value).await, ["a"]);
+        deploys.deploy(&[("status", values)]).await;
+        for value in ["open", "OPEN"] {
+            assert_eq!(deploys.keys("status", value).await == ["a"], values(&1) == [value]);
         }
+        assert!(!deploys.is_stale().await);
     }
 }
 
@@ -119,7 +118,7 @@ async fn sample_covers_a_sparse_index_and_accepts_an_unchanged_function() {
     sleep(20 * SECOND).await;
     assert!(!deploys.is_stale().await);
     deploys.deploy(&[("rare", |_| Vec::new())]).await;
-    eventually(async || deploys.is_stale().await.then_some(())).await;
+    assert!(deploys.keys("rare", "rare").await.is_empty());
 }
 
 on_stores!(state_with_too_many_values_is_indexed_and_keeps_working: simulated, file, postgres);

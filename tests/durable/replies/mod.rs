@@ -43,6 +43,7 @@ mod indexes;
 mod large_states;
 mod reads;
 mod requests;
+mod stale_indexes;
 mod tasks;
 mod verify;
 mod versions;

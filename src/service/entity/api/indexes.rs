@@ -36,8 +36,10 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// `values` must be a pure function of the state. Its result is committed together with the
     /// state, so a query is never out of date. To leave a state out, return no value. The hosts
     /// build a new index in the background, and delete an index a day after its last host.
-    /// **If the values of existing states change, give the index a new name,** or call
-    /// [`reindex`](crate::entity::Entities::reindex) after the deploy.
+    ///
+    /// If a deploy changes the values of existing states, queries on the index fail from the time
+    /// at which a host notices that, until the hosts have rebuilt the index after the deploy. To
+    /// change an index without that outage, **give the new function a new name**.
     ///
     /// A kind has up to 16 indexes. A turn fails if `values` panics, or returns more than 64
     /// values, a value of more than 512 bytes, or a value that contains NUL. A state that already

@@ -6,7 +6,7 @@ use super::kind::Kind;
 use super::service::KindRegistry;
 use super::states::States;
 use super::stored::PendingMessages;
-use super::{clock_correction, hints, id_types, indexer, schedules};
+use super::{clock_correction, hints, index_audit, indexer, schedules};
 use crate::address::UniqueAddress;
 use crate::node::core::Core;
 use crate::service::entity::runtime::EntityRuntime;
@@ -37,6 +37,7 @@ impl Hosts for KnownHosts {
 /// Delivers the stored messages of a kind and maintains its data, until the node shuts down.
 pub(crate) async fn run(core: Arc<Core>, kind: Arc<Kind>, runtime: Arc<EntityRuntime>) {
     let Some((store, dispatcher)) = runtime.store().zip(runtime.dispatcher()) else { return };
+    let Some(verdicts) = kind.index_verdicts() else { return };
     let messages =
         PendingMessages { core, store: store.store().clone(), kind: Arc::clone(&kind.name) };
     let states = States {
@@ -53,7 +54,7 @@ pub(crate) async fn run(core: Arc<Core>, kind: Arc<Kind>, runtime: Arc<EntityRun
         () = clock_correction::run(&messages, clock, backoff) => {}
         () = receipts::expire(&messages.core, &messages.store, clock, *keep_replies) => {}
         () = collections::sweep(&messages.core, &messages.store, clock, store.collections()) => {}
-        () = id_types::audit(&states, store.collections(), clock) => {}
         () = indexer::run(&states, clock) => {}
+        () = index_audit::run(&states, &verdicts) => {}
     }
 }

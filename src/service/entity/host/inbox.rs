@@ -218,7 +218,7 @@ mod tests {
         let host = Node::builder("Test").listen("mem://host:1").seeds(["mem://host:1"]);
         let host = host.transport(net.clone()).start().await.unwrap();
         let echo = async |_: &mut u64, number: u64, cx: &mut Context| drop(cx.reply(&number));
-        let _kind = host.entities_with("k", 0_u64, echo).start().unwrap();
+        let _kind = host.entities_with("k", 0_u64, echo).in_memory().start().unwrap();
         let client = Node::builder("Test").client().transport(net).start().await.unwrap();
         let via = |key: &str| client.entity("k", key).via(&host.address());
         let wait = 1_000 * REFORWARD_DELAY;

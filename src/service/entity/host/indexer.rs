@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::index_audit::Audit;
 use super::states::{MAX_PAGE_BYTES, States};
 use crate::diagnostic::{Code, Diagnostic, Subject};
 use crate::event::OneLine;
@@ -30,7 +29,6 @@ use crate::store::{StoreError, Version};
 struct Indexer<'a> {
     states: &'a States,
     clock: &'a StoreClock,
-    audit: Audit<'a>,
     /// Whether the current round has reported an incomplete index.
     has_reported: bool,
     /// Whether the current round has met a state that cannot be indexed.
@@ -39,18 +37,10 @@ struct Indexer<'a> {
     is_wanted: bool,
 }
 
-/// The result of an index function for a stored state.
-pub(super) struct Computed {
-    pub(super) key: String,
-    pub(super) version: Version,
-    pub(super) values: Result<Vec<String>, String>,
-}
-
 /// Maintains the indexes of a kind. Never returns.
 pub(super) async fn run(states: &States, clock: &StoreClock) {
-    let audit = Audit::new(states);
     let mut indexer =
-        Indexer { states, clock, audit, has_reported: false, has_failed: false, is_wanted: false };
+        Indexer { states, clock, has_reported: false, has_failed: false, is_wanted: false };
     let completing = async {
         while !states.runtime.factory.indexes.is_empty() {
             let began = now();
@@ -89,8 +79,20 @@ impl States {
         for index in indexes {
             self.change_index(&index.name, IndexChange::Rebuild).await?;
         }
-        self.kind.index_wanted.notify_one();
+        self.wake_indexer();
         Ok(indexes.iter().map(|index| index.name.to_string()).collect())
+    }
+
+    /// Makes this host continue its builds and its audit without waiting for their next rounds.
+    pub(super) fn wake_indexer(&self) {
+        self.kind.index_wanted.notify_one();
+        self.wake_audit();
+    }
+
+    fn wake_audit(&self) {
+        if let Some(verdicts) = self.kind.index_verdicts() {
+            verdicts.wanted.notify_one();
+        }
     }
 
     /// Deletes the indexes that no host has declared since `cutoff`.
@@ -107,37 +109,43 @@ impl States {
         Ok(())
     }
 
-    async fn registered(&self) -> Result<Vec<IndexStatus>, StoreError> {
+    pub(super) async fn registered(&self) -> Result<Vec<IndexStatus>, StoreError> {
         self.store.session().indexes(Arc::clone(&self.kind.name)).await
     }
 
-    async fn change_index(&self, name: &Arc<str>, change: IndexChange) -> Result<bool, StoreError> {
+    pub(super) async fn change_index(
+        &self,
+        name: &Arc<str>,
+        change: IndexChange,
+    ) -> Result<bool, StoreError> {
         self.store.change_index(&self.kind.name, name, change).await
     }
 
-    /// Computes the values for a page of states. Also returns the last key, if more states follow.
-    pub(super) async fn compute(
+    /// Reads a page of keys and states. Also returns the last key, if more states follow.
+    pub(super) async fn read_page(
         &self,
-        index: &Index,
         scope: Scope,
         limit: usize,
-    ) -> Result<(Vec<Computed>, Option<String>), StoreError> {
-        let Self { core, kind, store, runtime } = self;
+    ) -> Result<(Vec<(String, Encoded)>, Option<String>), StoreError> {
+        let Self { kind, store, .. } = self;
         let query =
             PageQuery { kind: Arc::clone(&kind.name), scope, limit, max_bytes: MAX_PAGE_BYTES };
         let StatePage { rows, has_more } = store.state_page(query).await?.unwrap_or_default();
         let last = rows.last().filter(|_| has_more).map(|row| row.key.clone());
         let split = |StateRow { key, state: (wire_name, payload), .. }| {
-            ((key, Version::of(&wire_name, &payload)), Encoded { wire_name, payload })
+            (key, Encoded { wire_name, payload })
         };
-        let (ids, stored): (Vec<_>, Vec<_>) = rows.into_iter().map(split).unzip();
-        let actors = runtime.load_states(core, stored).await;
-        let computed = ids.into_iter().zip(actors).map(|((key, version), actor)| Computed {
-            key,
-            version,
-            values: self.evaluate(index, actor),
-        });
-        Ok((computed.collect(), last))
+        Ok((rows.into_iter().map(split).collect(), last))
+    }
+
+    /// Returns the result of an index function for each of these stored states.
+    pub(super) async fn values_of(
+        &self,
+        index: &Index,
+        states: Vec<Encoded>,
+    ) -> Vec<Result<Vec<String>, String>> {
+        let actors = self.runtime.load_states(&self.core, states).await;
+        actors.into_iter().map(|actor| self.evaluate(index, actor)).collect()
     }
 
     fn evaluate(&self, index: &Index, loaded: Loaded) -> Result<Vec<String>, String> {
@@ -164,10 +172,12 @@ impl Indexer<'_> {
         for status in self.declare().await? {
             let mut declared = states.runtime.factory.indexes.iter();
             let Some(index) = declared.find(|index| index.name == status.name) else { continue };
-            if self.build(index, &status).await? {
+            if !status.is_marked() && self.build(index, &status).await? {
+                if status.is_building() {
+                    states.wake_audit();
+                }
                 self.replace_placeholders(index, status.build).await?;
             }
-            self.audit.check(index, &status).await?;
         }
         Ok(())
     }
@@ -237,19 +247,25 @@ impl Indexer<'_> {
         index: &Index,
         scope: Scope,
     ) -> Result<(Vec<IndexedState>, Option<String>), StoreError> {
-        let (computed, last) = self.states.compute(index, scope, PAGE_STATES).await?;
-        Ok((computed.into_iter().map(|state| self.entries_of(index, state)).collect(), last))
+        let (rows, last) = self.states.read_page(scope, PAGE_STATES).await?;
+        let split = |(key, state): (String, Encoded)| {
+            ((key, Version::of(&state.wire_name, &state.payload)), state)
+        };
+        let (ids, stored): (Vec<_>, Vec<_>) = rows.into_iter().map(split).unzip();
+        let values = self.states.values_of(index, stored).await;
+        let entries = ids.into_iter().zip(values).map(|((key, version), values)| {
+            let values = values.unwrap_or_else(|error| self.placeholder(index, &key, &error));
+            IndexedState { key, version, values }
+        });
+        Ok((entries.collect(), last))
     }
 
-    fn entries_of(&mut self, index: &Index, state: Computed) -> IndexedState {
-        let Computed { key, version, values } = state;
-        let values = values.unwrap_or_else(|error| {
-            let detail = format!("`{}` lacks `{}`: {error}", index.name, OneLine(&key));
-            self.report("a state cannot be indexed until it is repaired or deleted", detail);
-            self.has_failed = true;
-            vec![PLACEHOLDER.to_owned()]
-        });
-        IndexedState { key, version, values }
+    /// Reports a state that cannot be indexed, and returns its entries.
+    fn placeholder(&mut self, index: &Index, key: &str, error: &str) -> Vec<String> {
+        let detail = format!("`{}` lacks `{}`: {error}", index.name, OneLine(key));
+        self.report("a state cannot be indexed until it is repaired or deleted", detail);
+        self.has_failed = true;
+        vec![PLACEHOLDER.to_owned()]
     }
 
     /// Reports an incomplete index, unless this round has found a state that needs an operator.

@@ -129,9 +129,12 @@ impl Call {
                 let _permit = self.reader.row_queries.acquire().await;
                 self.check_backlog()?;
                 let max_bytes = self.asker.peer().max_message().min(selection.max_bytes);
-                let selection = RowSelection { max_bytes, ..selection.clone() };
-                let rows = states.rows(&self.key, selection, &self.read.accepted).await?;
-                Ok(ReadAnswer::Page(rows.unwrap_or_else(Rows::of_another_type)))
+                let bounded = RowSelection { max_bytes, ..selection.clone() };
+                let (hides_rows, rows) = tokio::try_join!(
+                    states.hides_rows(&self.key, &selection.collection),
+                    states.rows(&self.key, bounded, &self.read.accepted),
+                )?;
+                Ok(ReadAnswer::Page(if hides_rows { Rows::of_another_type() } else { rows }))
             }
         }
     }

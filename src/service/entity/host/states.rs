@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::index_audit::Verdict;
 use super::kind::Kind;
 use crate::event::brief;
 use crate::node::core::Core;
@@ -77,14 +78,17 @@ impl States {
             limit: limit.clamp(1, MAX_PAGE_STATES),
             max_bytes,
         };
-        let is_declared = || self.runtime.factory.indexes.iter().any(|index| *index.name == *name);
+        let is_declared = self.runtime.factory.indexes.iter().any(|index| *index.name == *name);
+        // The verdict precedes the read, because a later verdict may be about a later build.
+        let verdict = || Some(self.kind.index_verdicts()?.get(&name));
+        let is_usable = !is_declared || verdict() == Some(Verdict::Current);
         match self.store.state_page(query).await? {
-            Ok(page) => {
+            Ok(page) if is_usable => {
                 Ok(self.convert_page(page, accepted, max_bytes).await.emptied_if_zero(limit))
             }
-            Err(IndexGap::Unregistered) if !is_declared() => Err(Refusal::UnknownIndex(name)),
-            Err(_) => {
-                self.kind.index_wanted.notify_one();
+            Err(IndexGap::Unregistered) if !is_declared => Err(Refusal::UnknownIndex(name)),
+            Ok(_) | Err(_) => {
+                self.wake_indexer();
                 Err(Refusal::IndexBuilding(name))
             }
         }
@@ -105,20 +109,21 @@ impl States {
         collection.ok_or_else(|| Refusal::UnknownCollection(brief(name, MAX_NAME_BYTES)))
     }
 
-    /// Reads a page of an entity's rows, in one of the `accepted` wire names if possible. Returns
-    /// `None` if the page would miss rows, because they have another type of ID.
+    /// Returns whether an entity has rows that no page contains, because they have another type of
+    /// ID. A database answers this query in the same round trip as a concurrent [`Self::rows`].
+    pub(crate) async fn hides_rows(&self, key: &Arc<str>, name: &str) -> Result<bool, Refusal> {
+        let query = self.collection(name)?.other_type_query(&self.kind.name, key);
+        Ok(!self.store.rows(query).await?.rows.is_empty())
+    }
+
+    /// Reads a page of an entity's rows, in one of the `accepted` wire names if possible.
     pub(crate) async fn rows(
         &self,
         key: &Arc<str>,
         selection: RowSelection,
         accepted: &[String],
-    ) -> Result<Option<Rows>, Refusal> {
+    ) -> Result<Rows, Refusal> {
         let collection = self.collection(&selection.collection)?;
-        if !collection.verification.has_passed()
-            && collection.hides_rows(&self.kind.name, key, |query| self.store.rows(query)).await?
-        {
-            return Ok(None);
-        }
         let range = selection.range.bounded().of_type(collection.id_type);
         let query = collection.query(&self.kind.name, key, range);
         let limit = query.limit;
@@ -128,7 +133,7 @@ impl States {
         let values = rows.iter_mut().map(|row| &mut row.state).collect();
         self.runtime.transcode_rows(&self.core, collection, values, accepted).await;
         let page = fit(Rows { rows, has_more: stored.has_more }, selection.max_bytes);
-        Ok(Some(page.emptied_if_zero(limit)))
+        Ok(page.emptied_if_zero(limit))
     }
 }
 

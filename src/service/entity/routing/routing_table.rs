@@ -208,6 +208,12 @@ impl RoutingTable {
             .map(|host| &host.route.node)
     }
 
+    /// Returns all hosts with this store, including those that are leaving.
+    pub(crate) fn hosts_with(&self, store: u128) -> impl Iterator<Item = &UniqueAddress> {
+        let hosts = self.hosts.values().filter(move |host| host.status.store == store);
+        hosts.map(|host| &host.route.node)
+    }
+
     /// Returns whether another host continues to run the kind, even if that host cannot take over
     /// this node's shards.
     pub(crate) fn has_other_hosts(&self, local: &Address) -> bool {

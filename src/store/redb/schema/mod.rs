@@ -175,6 +175,10 @@ impl Backend for RedbBackend {
         self.write_backup(destination, is_wanted)
     }
 
+    fn is_file(&self) -> bool {
+        self.path.is_some()
+    }
+
     fn has_local_states(&self, kind: &str) -> bool {
         self.keys(kind, &(0..=u16::MAX), "", 1).is_ok_and(|keys| !keys.is_empty())
     }

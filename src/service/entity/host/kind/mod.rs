@@ -17,7 +17,9 @@ use tokio_util::sync::DropGuard;
 use self::incoming::{IncomingTransfer, TransferId};
 pub(crate) use self::readiness::LeaseStatus;
 use self::readiness::Readiness;
+use super::file_host::FileHost;
 use super::handoff::HoldRequest;
+use super::index_audit::Verdicts;
 use super::paging::{LargeReport, QueryId};
 use crate::address::UniqueAddress;
 use crate::deterministic::{HashMap, HashSet};
@@ -56,6 +58,8 @@ pub(crate) struct Kind {
     store_checks: Arc<Semaphore>,
     /// Notified when a query has found its index incomplete.
     pub(crate) index_wanted: tokio::sync::Notify,
+    /// The checks of this node's file, while it hosts the kind in a file.
+    file_host: Mutex<Option<Arc<FileHost>>>,
     pub(crate) hosting: Mutex<Hosting>,
 }
 
@@ -104,6 +108,7 @@ pub(crate) struct Hosted {
     is_file_unused: bool,
     pub(crate) is_leaving: bool,
     readiness: Readiness,
+    index_verdicts: Arc<Verdicts>,
     pub(crate) runtime: Arc<EntityRuntime>,
     /// Ends the background tasks of the host.
     _tasks: DropGuard,
@@ -148,6 +153,7 @@ impl Kind {
             missing: Mutex::default(),
             store_checks: Arc::new(Semaphore::new(MAX_STORE_CHECKS)),
             index_wanted: tokio::sync::Notify::new(),
+            file_host: Mutex::default(),
             hosting: Mutex::new(hosting),
         }
     }
@@ -171,6 +177,7 @@ impl Kind {
             is_file_unused: false,
             is_leaving: false,
             readiness: Readiness::new(offer.store != 0 && !has_file),
+            index_verdicts: Arc::default(),
             runtime,
             _tasks: tasks,
         };
@@ -190,6 +197,7 @@ impl Kind {
         hosting.reset(local);
         *self.router.runtime.lock() = None;
         hosting.hosted = None;
+        *self.file_host.lock() = None;
         self.publish(core, &mut hosting);
     }
 
@@ -206,6 +214,11 @@ impl Kind {
     /// Returns the entity runtime, if this node is a host.
     pub(crate) fn runtime(&self) -> Option<Arc<EntityRuntime>> {
         self.hosting.lock().hosted.as_ref().map(|hosted| Arc::clone(&hosted.runtime))
+    }
+
+    /// Returns what this node knows about its indexes, if it is a host.
+    pub(super) fn index_verdicts(&self) -> Option<Arc<Verdicts>> {
+        self.hosting.lock().hosted.as_ref().map(|hosted| Arc::clone(&hosted.index_verdicts))
     }
 
     /// Returns whether this node has started the kind, but cannot host shards because the node

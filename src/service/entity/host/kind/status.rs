@@ -37,6 +37,9 @@ impl Kind {
         let view = self.view(&local, members);
         let successors: Vec<_> =
             self.router.routes.read().successors(local.address()).cloned().collect();
+        if let Some(file_host) = self.file_host() {
+            file_host.notice_other_host(self);
+        }
         let mut hosting = self.hosting.lock();
         if hosting.local != local {
             hosting.rejoin(local.clone());

@@ -3,7 +3,7 @@
 //! The first persistent host that owns shards announces its store in the shared state table. From
 //! then on, a node with a different store, or without a store, runs no entities of the kind.
 //! Otherwise, such a node would start the entities with empty states as soon as the other hosts
-//! were briefly unavailable.
+//! were briefly unavailable. A node with a file must also meet the conditions of a [`FileHost`].
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,14 +12,28 @@ use super::{Hosting, Kind};
 use crate::diagnostic::Code;
 use crate::node::core::Core;
 use crate::service::entity::host::diagnostics::{FILE_REPLACED, FILE_UNUSED};
+use crate::service::entity::host::file_host::FileHost;
 use crate::service::entity::routing::routing_table::{Database, FileStore};
 
 impl Kind {
+    /// Sets the conditions under which this node is about to host the kind.
+    pub(crate) fn set_file_host(&self, file_host: Option<FileHost>) {
+        *self.file_host.lock() = file_host.map(Arc::new);
+    }
+
+    pub(crate) fn file_host(&self) -> Option<Arc<FileHost>> {
+        self.file_host.lock().clone()
+    }
+
     /// Offers this node as a host, unless the states are in a store that this node lacks.
     pub(super) fn select_store(&self, core: &Arc<Core>, hosting: &mut Hosting) {
         let Some(hosted) = &hosting.hosted else { return };
         if hosted.has_file && !self.is_synchronized(core, hosting) {
             return;
+        }
+        if let Some(file_host) = self.file_host().filter(|host| host.lacks_declaration()) {
+            hosting.machine.withdraw();
+            return file_host.warn_of_missing_declaration(&self.name);
         }
         let local_store = hosted.offer.store;
         let has_shards = !hosting.machine.stays().is_empty();
