@@ -170,7 +170,7 @@ impl StateCodec {
                     .map_err(|fault| format::descriptor::<S>().error(fault).into())
             }),
             unpack: Box::new(move |core, stored| {
-                let State { value, kept, .. } =
+                let State { value, kept } =
                     format::decode_state::<S>(&core.registry, &stored.wire_name, &stored.payload)?;
                 Ok(AnyActor::new(new(value)).keeping(kept))
             }),

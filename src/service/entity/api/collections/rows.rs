@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use super::{Collection, RowPage};
 use crate::codec::{DecodeError, RemoteMessage};
-use crate::format::{self, State};
+use crate::format::{self, KeptFields, State};
 use crate::node::actor::effect_error::{check_size, encode_payload};
 use crate::node::core::Core;
 use crate::node::diagnostics::check_round_trip;
 use crate::node::{Context, EffectError};
 use crate::service::entity::pdu::rows::sealed::Encode;
 use crate::service::entity::pdu::rows::{MAX_ID_BYTES, RowId, RowRange, Span};
-use crate::service::entity::storage::collections::{DeclaredCollection, RowView, UnknownFields};
+use crate::service::entity::storage::collections::{DeclaredCollection, RowView};
 use crate::store::collections::RowChange;
 use crate::store::{EncodedState, WriteOp};
 
@@ -135,11 +135,10 @@ impl<I: RowId, V: RemoteMessage> Rows<'_, I, V> {
         // Boxed, because the size of a handler's future is paid for with each message.
         let page = Box::pin(view.read(view.current_turn(), collection, range, own)).await?;
         let decode = |id: &[u8], (format, bytes): EncodedState| -> Result<V, DecodeError> {
-            let State { value, kept, .. } =
+            let State { value, kept } =
                 format::decode_state(&self.cx.core().registry, &format, &bytes)?;
-            if kept.is_some() {
-                let dropped = std::collections::BTreeSet::new();
-                view.remember(&collection.name, id, UnknownFields { kept, dropped });
+            if let Some(kept) = kept {
+                view.remember(&collection.name, id, kept);
             }
             Ok(value)
         };
@@ -187,11 +186,12 @@ pub(super) fn set_op(
 fn encode<V: RemoteMessage>(
     core: &Core,
     value: &V,
-    unknown: Option<UnknownFields>,
+    kept: Option<KeptFields>,
 ) -> Result<EncodedState, EffectError> {
     let (codec, bytes) = encode_payload(core, value)?;
     check_round_trip(value, codec, V::MANIFEST, &bytes).map_err(EffectError::Undecodable)?;
-    let kept = unknown.as_ref().and_then(|unknown| unknown.kept.as_ref());
-    let (format, bytes) = format::encode_state::<V>((codec, bytes), kept)?;
+    let (format, bytes) = format::encode_state::<V>((codec, bytes), kept.as_ref())?;
+    format::check_encoded::<V>(&core.registry, &format, &bytes)
+        .map_err(EffectError::Undecodable)?;
     Ok((format, bytes))
 }
