@@ -64,6 +64,28 @@ async fn named_follower_adopts_an_offset_and_keeps_it_across_addresses() {
 }
 
 #[tokio::test]
+async fn transactions_in_a_database_keep_the_name_despite_a_local_offset_store() {
+    let Some(backend) = Backend::database() else { return };
+    for port in 1..=2 {
+        // A crash loses the latest offset, and the latest position in the offset store.
+        let store = backend.open().await;
+        backend.sql("UPDATE tellwire.confirmed SET number = 0");
+        let node = Node::builder("Test").transport(InProcessNetwork::new());
+        let node = node.offset_store(&Store::in_memory()).listen(format!("mem://pod:{port}"));
+        let mut biller = Biller::on(node.start().await.unwrap(), store);
+        let actor = biller.node.resolve("/user/billing").unwrap();
+        let follower = biller.orders.follow(&actor).named("billing").start().unwrap();
+        if port == 1 {
+            biller.orders.append(&1).await.unwrap();
+            biller.assert_billed_once().await;
+        }
+        assert!(timeout(WAIT, follower.when_confirmed(1)).await.unwrap());
+        assert_eq!(biller.bills.newest().await, Ok(1));
+        biller.node.shutdown(WAIT).await;
+    }
+}
+
+#[tokio::test]
 async fn named_follower_moves_between_running_nodes_and_back_without_duplicates() {
     let Some(backend) = Backend::database() else { return };
     let mut pods = [Pod::start(1, &backend).await, Pod::start(2, &backend).await];
@@ -148,7 +170,10 @@ impl Biller {
     const CONFIRMED_LATER: u64 = 14;
 
     async fn start(store: Store) -> Self {
-        let node = single_node().await;
+        Self::on(single_node().await, store)
+    }
+
+    fn on(node: Node, store: Store) -> Self {
         let [orders, bills] = ["orders", "bills"].map(|name| node.journal(name, &store).unwrap());
         let (sender, results) = mpsc::unbounded_channel();
         type State = (Store, Journal<u64>, mpsc::UnboundedSender<[Outcome; 2]>, bool);

@@ -73,14 +73,8 @@ pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Accep
 pub(super) fn start_named(core: &Arc<Core>, _: &Cluster) -> Option<Box<dyn Acceptor>> {
     let receiver: Arc<JournalReceiver> = core.slots.get()?;
     hooks::service_acceptor(&receiver, |receiver, NamedBatch { name, batch }, from, reply_to| {
-        // A file belongs to this node, so its positions need no name and keep their keys.
-        let has_file = receiver.store.get().is_some_and(|store| !store.capabilities().is_shared);
         if let Some((node, reply_to)) = from.address().zip(reply_to) {
-            receiver.handle_batch(
-                Batch { name: (!has_file).then_some(name), ..batch },
-                node,
-                reply_to,
-            );
+            receiver.handle_batch(Batch { name: Some(name), ..batch }, node, reply_to);
         }
     })
 }
@@ -364,7 +358,15 @@ fn subscription_id(core: &Core, batch: &Batch) -> Result<SubscriptionId, Failure
     };
     let actor = core.directory.registered(follower).ok_or_else(missing)?;
     let key = format!("{source:032x}\0{journal}\0{follower}");
-    let key = name.iter().fold(key, |key, name| format!("{key}{NAME_SEPARATOR}{name}"));
+    // A file belongs to this node, so its positions need no name and keep their keys.
+    let has_file = || {
+        let receiver: Option<Arc<JournalReceiver>> = core.slots.get();
+        receiver.is_some_and(|it| it.store.get().is_some_and(|it| !it.capabilities().is_shared))
+    };
+    let key = match name {
+        Some(name) if !has_file() => key_with_name(&key, name),
+        _ => key,
+    };
     let key = if batch.is_shared { format!("{SHARED_PREFIX}{key}") } else { key };
     Ok(SubscriptionId { actor: actor.number, key: key.into() })
 }
@@ -380,6 +382,10 @@ fn stored_key(store: &Store, key: &Arc<str>, node: &Address) -> Arc<str> {
 /// subscription. The record takes the place of the term.
 fn retry_key(key: &str, RecordStamp { time, number }: RecordStamp) -> Arc<str> {
     format!("{number:016x}{time:016x}\0{key}").into()
+}
+
+fn key_with_name(key: &str, name: &str) -> String {
+    if key.contains(NAME_SEPARATOR) { key.to_owned() } else { [key, NAME_SEPARATOR, name].concat() }
 }
 
 fn key_with_node(key: &str, node: &Address) -> String {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::{Subscription, retry_key, stored_key};
+use super::{Subscription, key_with_name, retry_key, stored_key};
 use crate::event::Reason;
 use crate::node::peer::reply_to::{CompletionCallback, Unhandled};
 use crate::store::{Gaps, RecordStamp, Store, StoreError, WriteOp};
@@ -76,7 +76,11 @@ impl InFlightRecord {
     pub(super) fn stored_key(&self, store: &Store) -> Option<Arc<str>> {
         let Subscription { receiver, key, .. } = &*self.subscription;
         let core = receiver.upgrade()?.core.upgrade()?;
-        Some(stored_key(store, key, core.address()))
+        // The subscription's key lacks the name if the node's offset store is a file.
+        Some(match &self.subscription.state.lock().name {
+            Some(name) if store.capabilities().is_shared => key_with_name(key, name).into(),
+            _ => stored_key(store, key, core.address()),
+        })
     }
 }
 

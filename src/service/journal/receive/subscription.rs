@@ -54,6 +54,8 @@ pub(super) struct State {
     is_single_record: bool,
     /// Whether the batch is a single follower's retry of a parked record.
     is_retry: bool,
+    /// The name of the follower that has sent the batch, if it has one.
+    pub(super) name: Option<String>,
     saved_at: Option<Instant>,
     /// Whether the actor has handled a previously skipped record since the position was last saved.
     has_filled_gap: bool,
@@ -203,6 +205,7 @@ impl Subscription {
             self.warn_of_new_store(batch.records.first());
         }
         state.is_retry = batch.is_retry();
+        state.name = batch.name;
         let mut records = VecDeque::from(batch.records);
         state.is_single_record = records.len() == 1;
         let through = state.retain_unhandled(&mut records);
