@@ -10,7 +10,7 @@ use super::{Journal, JournalError};
 use crate::codec::DecodeError;
 use crate::codec::RemoteMessage;
 use crate::deterministic::HashMap;
-use crate::format::{self, LocalTypes, Usage};
+use crate::format;
 use crate::store::{ReadLimit, RecordStamp, Store, StoreError, StoredRecord, TailedJournal};
 
 /// A record of a journal.
@@ -142,19 +142,9 @@ impl<M: RemoteMessage> Records<M> {
     }
 
     fn decode(&mut self, format: &str, bytes: &[u8]) -> Result<M, DecodeError> {
-        let registry = &self.journal.core.registry;
-        // Two builds of a type with names can have the same format.
-        if format::is_own::<M>(format) && !format::is_marked(format) {
-            return format::decode(registry, format, bytes);
-        }
-        let decoded = format::decode_watching::<M>(Usage::Stored, registry, format, bytes);
-        let is_complete =
-            decoded.as_ref().is_ok_and(|(decoded, paths)| !decoded.has_dropped && paths.is_empty());
-        if !is_complete {
-            let local = LocalTypes { registry, own: &[format::descriptor::<M>()] };
-            self.has_read_incompletely |= local.is_evolving(format);
-        }
-        decoded.map(|(decoded, _)| decoded.value)
+        let decoded = format::decode_watching::<M>(&self.journal.core.registry, format, bytes)?;
+        self.has_read_incompletely |= decoded.has_dropped;
+        Ok(decoded.value)
     }
 
     /// Reads the next chunk of records from the store.
