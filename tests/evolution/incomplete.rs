@@ -121,7 +121,8 @@ async fn postcard_type_without_a_schema_hash_is_sent_but_not_stored() {
     node.journal::<Hashed>("hashed", &store).unwrap().append(&Hashed::default()).await.unwrap();
 }
 
-/// Asserts that the type is refused as a record, a snapshot, a state, a row and a post.
+/// Asserts that the type is refused as a record, a snapshot, a state, a row, a post and a stored
+/// reply.
 async fn assert_not_stored<M: RemoteMessage + Default + Clone + Sync>(node: &Node, store: &Store) {
     let error = node.journal::<M>("teams", store).map(drop).unwrap_err();
     assert_names(&error, &[]);
@@ -149,6 +150,8 @@ async fn assert_not_stored<M: RemoteMessage + Default + Clone + Sync>(node: &Nod
 
     node.entities_with(kind, 0, post).shards(16).persist_in(store).start().unwrap();
     assert_names(&node.entity(kind, "1").ask::<_, String>(&(), WAIT).await.unwrap(), &[]);
+    let reply = node.entity(kind, "1").ask_once::<_, M>("once", &(), WAIT).await;
+    assert_names(&reply.map(drop).unwrap_err(), &[]);
 }
 
 message!(ACCEPTED_PAIRS, Bincode, { by_position }, AcceptedPairs { members: Vec<(Email, Rights)> });

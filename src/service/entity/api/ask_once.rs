@@ -193,7 +193,8 @@ fn wrap<M: RemoteMessage, R: RemoteMessage>(
     id: &str,
     message: &M,
 ) -> Result<AskOnce, AskOnceError> {
-    let mut forms = forms_of(message)
+    let mut forms = crate::format::check_storable::<R>()
+        .and_then(|()| forms_of(message))
         .map_err(|error| AskOnceError::NotHandled(AskError::Tell(error.into()).into()))?;
     let share = core.settings.inbound.max_message / forms.len().max(1);
     for form in &mut forms {
