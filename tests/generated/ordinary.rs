@@ -3,3 +3,5 @@
 
 #[path = "ordinary/layouts.rs"]
 mod layouts;
+#[path = "ordinary/fields.rs"]
+mod fields;
