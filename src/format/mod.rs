@@ -69,12 +69,6 @@ pub(crate) fn is_own<M: RemoteMessage>(format: &str) -> bool {
     spellings::<M>().iter().any(|own| own.split_once(':').is_some_and(|(_, own)| own == rest))
 }
 
-/// Returns whether the writer of a value has declared `evolve` for any of its types.
-#[cfg(any(feature = "entities", feature = "store"))]
-pub(crate) fn is_marked(format: &str) -> bool {
-    format.contains(" !evolve")
-}
-
 /// Returns a format that leaves room for its value in a message of at most `max_message` bytes.
 pub(crate) fn fit(format: &str, max_message: usize) -> Cow<'_, str> {
     crate::codec::format::fit_format(format, max_message / 4)

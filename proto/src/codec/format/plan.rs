@@ -98,13 +98,6 @@ impl<'a> LocalTypes<'a> {
         Conversion::new(self.parts(format, &manifests, usage), shape, value.codec == FRAMED)
     }
 
-    /// Returns whether the writer or this program has declared `evolve` for a type of the format.
-    #[must_use]
-    pub fn is_evolving(&self, format: &str) -> bool {
-        parse(format).any(|written| written.is_marked)
-            || self.types_of(format).iter().any(|local| local.evolution.is_marked)
-    }
-
     /// Returns this program's formats of the types whose layouts a format lacks, and for which no
     /// `earlier` is declared.
     #[must_use]
