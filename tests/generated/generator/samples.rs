@@ -99,7 +99,7 @@ impl<'a> Sampler<'a> {
             Type::Number(number) => self.number(*number, place),
             Type::Text => format!("String::from(\"t{}\")", self.leaf()),
             Type::Flag => self.random.one_in(4).to_string(),
-            Type::Currency => "Currency(String::from(\"EUR\"))".to_owned(),
+            Type::Currency => "Currency(String::from(\"CHF\"))".to_owned(),
             Type::Cents => format!("Cents({})", self.leaf()),
             Type::Option(inner) => self.option(inner, place),
             Type::List(inner) | Type::Map(inner) => self.collection(written, inner, place),
