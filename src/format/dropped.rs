@@ -52,18 +52,17 @@ pub(crate) fn decode_message<M: RemoteMessage>(
 /// Like [`decode`](super::decode), but also finds out whether a codec with names drops a field.
 #[cfg(any(feature = "entities", feature = "store"))]
 pub(crate) fn decode_watching<M: RemoteMessage>(
-    _: Usage,
     registry: &CodecRegistry,
     format: &str,
     bytes: &[u8],
-) -> Result<(super::Decoded<M>, Vec<()>), DecodeError> {
+) -> Result<super::Decoded<M>, DecodeError> {
     let mut decoded = super::decode_unchecked(Usage::Stored, registry, format, bytes)?;
     let check = pending_check::<M>(Usage::Stored, registry, format);
     if let Some(check) = check.filter(|check| check.has_unknown(bytes)) {
         check.apply(bytes)?;
         decoded.has_dropped = true;
     }
-    Ok((decoded, Vec::new()))
+    Ok(decoded)
 }
 
 /// Returns the check for the value that this thread has just decoded, if it needs one.

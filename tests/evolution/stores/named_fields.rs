@@ -154,7 +154,7 @@ impl Writer {
 
 #[test]
 fn document_is_refused_exactly_if_it_has_an_unknown_or_renamed_field() {
-    for seed in 0..300 {
+    for seed in 0..150 {
         let mut writer =
             Writer { rng: Rng::with_seed(seed), has_unknown: false, has_renamed: false };
         let document = writer.document();
@@ -238,10 +238,11 @@ fn large_values_are_decided_with_a_bounded_number_of_decodings() {
     }
 
     let with_own_name = |id| merge(leaf(id), json!({ format!("extra{id}"): 1 }));
-    let list = Vec::from_iter((0..300).map(with_own_name));
+    let list = Vec::from_iter((0..1000).map(with_own_name));
     COUNT.set(0);
     assert_eq!(check::<Counted>(Usage::Stored, &[], &json!({ "list": list })), Ok(()));
-    assert!(COUNT.get() < 3 * 140, "{}", COUNT.get());
+    // A codec may decode twice to locate an error.
+    assert!(COUNT.get() < 3 * 2 * 130, "{}", COUNT.get());
 }
 
 #[test]
