@@ -23,7 +23,7 @@ use crate::stream::{MAX_BYTES, MAX_ITEMS};
 pub(crate) struct Feed(ProcessLocal<Mutex<Option<OpenFeed>>>);
 
 pub(crate) enum Source {
-    Messages(Subscription<Encoded>),
+    Messages(Subscription<Vec<Encoded>>),
     Presence(PresenceChanges),
 }
 
@@ -41,8 +41,8 @@ struct Reader {
 
 #[derive(IntoPyObject)]
 enum Item {
-    /// A wire name and a payload, or `None` for a gap.
-    Published(Option<(String, Vec<u8>)>),
+    /// The wire name and the payload of each form of a message, or `None` for a gap.
+    Published(Option<Vec<(String, Vec<u8>)>>),
     Labels(Vec<String>),
 }
 
@@ -100,7 +100,7 @@ impl Reader {
 }
 
 /// Waits for an item, and adds the items that are ready. The future never yields with an item.
-async fn next_batch(subscription: &mut Subscription<Encoded>) -> Vec<Item> {
+async fn next_batch(subscription: &mut Subscription<Vec<Encoded>>) -> Vec<Item> {
     let mut items = Vec::new();
     let mut bytes = 0;
     while items.len() < MAX_ITEMS && bytes < MAX_BYTES {
@@ -110,9 +110,10 @@ async fn next_batch(subscription: &mut Subscription<Encoded>) -> Vec<Item> {
             polled => polled,
         });
         match ready_item.await {
-            Some(Published::Message(Encoded { wire_name, payload })) => {
-                bytes += payload.len();
-                items.push(Item::Published(Some((wire_name, payload))));
+            Some(Published::Message(forms)) => {
+                bytes += forms.iter().map(|form| form.payload.len()).sum::<usize>();
+                let forms = forms.into_iter().map(|form| (form.wire_name, form.payload));
+                items.push(Item::Published(Some(forms.collect())));
             }
             Some(_) => items.push(Item::Published(None)),
             None => break,

@@ -10,11 +10,13 @@ from typing import Any, Generic, TypeVar
 
 from tellwire import _native
 from tellwire._formats import type_name, without_values
-from tellwire._messages import kinds_of
+from tellwire._messages import kinds_of, members_of, without_alias
 from tellwire._port import wait
+from tellwire._values import read_reply
 
 T_co = TypeVar("T_co", covariant=True)
 _logger = logging.getLogger("tellwire")
+_PRIMITIVES = (str, int, float, bool, type(None))
 
 
 @dataclass(frozen=True)
@@ -79,25 +81,30 @@ class Decoder:
     """Decodes the messages of a subscription. A message that cannot be decoded becomes a gap."""
 
     def __init__(self, group: str, expected: Any) -> None:
-        self._group, self._expected = group, expected
-        kinds = kinds_of(expected)
+        self._group, self._expected = group, type(None) if expected is None else expected
+        members = members_of(expected) or (without_alias(self._expected),)
+        self._takes_primitives = any(each in _PRIMITIVES for each in members)
+        kinds = [kind for each in members if each not in _PRIMITIVES for kind in kinds_of(each)]
         self._decoders = {fmt.wire_name: fmt.decode for kind in kinds for fmt in kind.formats}
-        has_json = all(any(fmt.codec == "json" for fmt in kind.formats) for kind in kinds)
-        self.codec = "json" if has_json else "messagepack"
-        """The format to select if a Rust node has published a message in several."""
+        self.codec = "messagepack"
+        """The format to try first. A Rust node's JSON has the text of an address or a `u128`."""
         self._has_warned = False
 
-    def read(self, item: tuple[str, bytes] | None) -> Any:
-        """Return the message with this wire name and payload, or a `Gap`."""
-        if item is None:
+    def read(self, forms: list[tuple[str, bytes]] | None) -> Any:
+        """Return the first readable form of a message, or a `Gap`."""
+        if forms is None:
             return Gap()
-        wire_name, payload = item
-        if (decode := self._decoders.get(wire_name)) is None:
-            return self._gap(wire_name, "the message has another type or format")
-        try:
-            return decode(payload)
-        except Exception as error:
-            return self._gap(wire_name, without_values(error))
+        failures = []
+        for wire_name, payload in forms:
+            try:
+                if decode := self._decoders.get(wire_name):
+                    return decode(payload)
+                if self._takes_primitives and (plain := _native.decode_plain(wire_name, payload)):
+                    return read_reply(plain[0], self._expected)
+            except Exception as error:
+                failures.append((wire_name, without_values(error)))
+        failures.append((forms[0][0], "the message has another type or format"))
+        return self._gap(*failures[0])
 
     def _gap(self, wire_name: str, problem: str) -> Gap:
         # A publisher could otherwise flood the log.

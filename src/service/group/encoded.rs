@@ -78,9 +78,9 @@ pub trait GroupExt {
     /// Returns the errors of `publish`, also for an invalid wire name.
     fn publish_encoded(&self, wire_name: &str, payload: &[u8]) -> Result<(), PublishError>;
 
-    /// Like [`subscribe`](Group::subscribe), but yields the messages undecoded. A message that has
-    /// several formats is yielded in `format`, such as `json`, if that is one of them.
-    fn subscribe_encoded(&self, format: &str) -> Subscribe<Encoded>;
+    /// Like [`subscribe`](Group::subscribe), but yields each message undecoded, in all the formats
+    /// in which it was published. The codec `format`, such as `messagepack`, comes first.
+    fn subscribe_encoded(&self, format: &str) -> Subscribe<Vec<Encoded>>;
 }
 
 impl GroupExt for Group {
@@ -122,7 +122,7 @@ impl GroupExt for Group {
         })
     }
 
-    fn subscribe_encoded(&self, format: &str) -> Subscribe<Encoded> {
+    fn subscribe_encoded(&self, format: &str) -> Subscribe<Vec<Encoded>> {
         self.subscribe_with(Decoder::encoded(format))
     }
 }
