@@ -12,8 +12,8 @@ use crate::node::{AskError, Encoded, Mailbox, Registration, RemoteRef, ReplyTo, 
 #[cfg(feature = "entities")]
 pub use crate::service::entity::encoded::{
     ContextExt, EncodedEntity, EncodedRequest, EncodedRows, EncodedState, EntitiesBuilderExt,
-    EntityRefExt, LeaseGate, StoreExt, TaskIds, Verdict, VerifyBuilderExt, entities_encoded,
-    find_encoded, tasks_encoded, untimed,
+    EntityRefExt, LeaseGate, LimitSlot, StoreExt, TaskIds, Verdict, VerifyBuilderExt,
+    entities_encoded, find_encoded, tasks_encoded, untimed,
 };
 pub use crate::service::group::encoded::{GroupExt, PublishExt};
 pub use crate::service::stream::sender::{EncodedStreamSender, reply_stream_encoded};

@@ -324,15 +324,13 @@ async fn gave_up_has_the_text_of_a_panic_and_the_error_before_a_cancellation() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn child_of_a_task_runs_and_its_outcome_is_discarded() {
+async fn task_that_starts_a_task_or_a_request_gives_up_at_once() {
     for child in [Start(vec![Note]), Request("bob".into(), vec![Note], Vec::new())] {
         let bank = Bank::single(Site::simulated(), Options::default()).await;
-        bank.run("ada", &[Start(vec![child])]).await;
-        bank.nth_run(0).await;
+        bank.run("ada", &[Start(vec![Note, child])]).await;
+        let gave_up = bank.outcomes("ada", 1).await.remove(0).unwrap_err();
+        assert_eq!(gave_up.attempts, 1, "{gave_up}");
         sleep(5 * SECOND).await;
-        assert_eq!(bank.kinds[1].parked().await.unwrap(), []);
-        assert!(problem(&bank.node(), Code::EntityOutcomeDiscarded).await.is_some());
-        assert_eq!(bank.outcomes("ada", 1).await, [Ok(Some(0))]);
         assert_eq!(bank.probe.runs().len(), 1);
     }
 }

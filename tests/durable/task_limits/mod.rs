@@ -2,7 +2,9 @@
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 mod cancellations;
+mod delays;
 mod stored;
+mod undeclared;
 mod workshop;
 
 use std::collections::BTreeMap;
@@ -12,13 +14,12 @@ use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tellwire::diagnostic::Code;
 use tellwire::entity::{Entities, EntityId, GaveUp, Limit, Task, TaskId};
 use tellwire::prelude::*;
 use tellwire::testkit::{Faults, Network, SimulatedDatabase, Simulation, TestClock, World};
 use tokio::time::{Instant, sleep};
 
-use crate::fixtures::{Backend, WAIT, eventually, problem, single_node};
+use crate::fixtures::{Backend, WAIT, eventually, single_node};
 
 #[tokio::test]
 async fn concurrency_exceeds_one_read_of_rows_and_cancellations_pass_the_backlog() {
@@ -228,17 +229,6 @@ async fn stop_timeout_does_not_interrupt_an_ordinary_entity() {
         node.shutdown(60 * SECOND).await
     };
     assert_eq!(tokio::join!(entity.ask(&5_u32, 60 * SECOND), stop).0, Ok(5_u32));
-}
-
-#[tokio::test(start_paused = true)]
-async fn host_reports_tasks_that_lack_its_limit() {
-    let (site, _network) = Site::in_virtual_time(256).await;
-    site.start("a", 1, &Job::new(Step::Succeed)).await;
-    site.outcomes("a", 1).await;
-    assert_eq!(problem(&site.node, Code::EntityLimitIgnored).await, None);
-    site.send("a", &Command::StartUnaware(Job::new(Step::Succeed))).await;
-    site.outcomes("a", 2).await;
-    assert!(problem(&site.node, Code::EntityLimitIgnored).await.is_some());
 }
 
 #[tokio::test(start_paused = true)]

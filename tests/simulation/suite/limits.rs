@@ -89,8 +89,8 @@ async fn check_outcomes(world: &World, cancelled: &BTreeSet<u32>) -> Result<(), 
     Ok(())
 }
 
-/// An idle tenant's tasks all start at once, although as many of its tasks are waiting for a retry,
-/// and another tenant has a backlog.
+/// An idle tenant's tasks all start at once, although another tenant has a backlog. Its further
+/// tasks start only after the delay that the first tasks have chosen.
 async fn check_idle_tenant(world: &World) -> Result<(), BoxError> {
     let start = async |tenant: &str, numbers: std::ops::Range<u32>, steps, failures| {
         let call = |number| Call { tenant: tenant.to_owned(), number, steps, failures };
@@ -104,8 +104,13 @@ async fn check_idle_tenant(world: &World) -> Result<(), BoxError> {
     start("idle", 3_000..3_008, 50, 0).await?;
     sleep(SECOND).await;
     let provider = world.shared::<Provider>();
-    let begun = provider.attempts.lock().iter().filter(|attempt| attempt.number >= 2_000).count();
-    if begun == 16 { Ok(()) } else { Err(format!("{begun} of 16 tasks have begun").into()) }
+    let begun = || provider.attempts.lock().iter().filter(|it| it.number >= 2_000).count();
+    let paused = begun();
+    sleep(30 * SECOND).await;
+    match (paused, begun()) {
+        (8, 24) => Ok(()),
+        counts => Err(format!("{counts:?} attempts have begun during and after the pause").into()),
+    }
 }
 
 #[derive(Default)]
@@ -175,6 +180,8 @@ impl Task for Calls {
             provider.attempts.lock()[index].stepped = Instant::now();
         }
         if BACKING_OFF.contains(&number) {
+            // All these tasks begin before the first of them pauses the key.
+            sleep(SECOND).await;
             cx.retry_after(20 * SECOND);
         }
         if cx.stored().unwrap().attempt > failures { Ok(()) } else { Err("the provider is busy") }

@@ -5,9 +5,9 @@ use crate::codec::RemoteMessage;
 use crate::node::actor::effect_error::MAX_PAYLOAD_BYTES;
 use crate::node::{Context, EffectError};
 use crate::service::entity::pdu::Payload;
-use crate::service::entity::storage::declared::{encode_message, encode_own_message};
+use crate::service::entity::storage::attempt::Retry;
+use crate::service::entity::storage::declared::encode_message;
 use crate::service::entity::storage::request::{self, GaveUp, Request, Requester};
-use crate::service::journal::check_stored_format;
 
 impl Context {
     /// [Posts](Self::post) a message to an entity, and has the reply posted back.
@@ -23,7 +23,8 @@ impl Context {
     /// # Errors
     ///
     /// Returns the same errors as [`post`](Self::post). Also fails if this entity does not accept
-    /// `then` or could not decode it, or if both messages together exceed 1 MiB. Nothing is staged.
+    /// `then` or could not decode it, if both messages together exceed 1 MiB, or if the caller is a
+    /// task. Nothing is staged.
     pub fn request<M: RemoteMessage>(
         &mut self,
         to: &impl PostTarget<M>,
@@ -40,10 +41,11 @@ impl Context {
     /// # Errors
     ///
     /// Returns [`EffectError::NoOutcome`] for any other message, and [`EffectError::Decode`] if the
-    /// reply is not an `R`. If the handler returns the error, the continuation is retried.
+    /// reply is not an `R`. Returns [`EffectError::Encode`] if `R` is a Postcard type without a
+    /// schema hash. If the handler returns the error, the continuation is retried.
     pub fn outcome<R: RemoteMessage>(&self) -> Result<Result<R, GaveUp>, EffectError> {
         let outcome = self.staged_outcome().ok_or(EffectError::NoOutcome)?;
-        check_stored_format::<R>(self.core());
+        crate::format::check_storable::<R>()?;
         match outcome {
             Ok(reply) => reply.decode(self.core()).map(Ok).map_err(EffectError::Decode),
             Err(gave_up) => Ok(Err(gave_up.clone())),
@@ -55,11 +57,21 @@ impl Context {
         message: &M,
         then: &C,
     ) -> Result<Request, EffectError> {
-        self.entity_store()?;
+        self.check_may_request()?;
         self.check_accepts::<C>()?;
         let message = encode_message(self.core(), message)?;
-        let then = encode_own_message(self.core(), then)?;
+        let then = encode_message(self.core(), then)?;
         self.wrap_request(message.into(), then.into(), Vec::new())
+    }
+
+    /// Fails unless this entity can receive an outcome. A task cannot, even in another attempt.
+    pub(super) fn check_may_request(&self) -> Result<(), EffectError> {
+        self.entity_store()?;
+        if self.attempt().is_some() {
+            self.set_retry(Retry::Never);
+            return Err(EffectError::InTask);
+        }
+        Ok(())
     }
 
     pub(super) fn wrap_request(

@@ -2,7 +2,7 @@
 //! tasks of a limit share.
 
 use std::fmt::Display;
-use std::future::Future;
+use std::future::{Future, pending};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -67,7 +67,8 @@ pub trait Task: Send + Sync + 'static {
     ///
     /// The sender calls this function, and stores the limit with the task. A change of the numbers
     /// thus applies to the tasks that start afterwards. The result should depend only on the input
-    /// and on the sender's kind and key.
+    /// and on the sender's kind and key. If a task is stored without a limit, as by a build that
+    /// declares none, the host calls the function too, and applies its own limit.
     fn limit(input: &Self::Input, sender: &EntityId) -> Option<Limit> {
         let _ = (input, sender);
         None
@@ -130,9 +131,6 @@ impl Context {
     /// When the task ends, this entity receives the continuation `then`, and reads the output with
     /// [`outcome`](Self::outcome). If no node hosts the kind, the task waits in the store.
     ///
-    /// A task can start a further task, but receives no continuation: the outcome is discarded, and
-    /// reported as `entity.outcome_discarded`.
-    ///
     /// # Errors
     ///
     /// Returns the same errors as [`request`](Self::request). Nothing is staged.
@@ -141,6 +139,7 @@ impl Context {
         input: &T::Input,
         then: &impl RemoteMessage,
     ) -> Result<TaskId, EffectError> {
+        crate::format::check_storable::<T::Output>()?;
         let request = self.encode_request(input, then)?;
         let limit = self.entity().and_then(|sender| T::limit(input, sender));
         let (ids, started) = (self.task_ids(), self.started_tasks(T::KIND));
@@ -172,9 +171,11 @@ impl Context {
     }
 
     /// Sets the delay until the next attempt if this attempt of a task fails, as the HTTP header
-    /// `Retry-After` does. The delay replaces the backoff, and is at most a year.
+    /// `Retry-After` does. The delay replaces the backoff, and lasts from 100 ms to a year.
     ///
-    /// The failure still counts towards `max_attempts`. Outside a task, the call has no effect.
+    /// The failure does not count towards `max_attempts`, unless the delays that the task has
+    /// chosen add up to more than a day. If the task has a [`Limit`], no task with the same key
+    /// starts during the delay. Outside a task, the call has no effect.
     pub fn retry_after(&mut self, delay: Duration) {
         self.set_retry(Retry::After(delay));
     }
@@ -187,10 +188,22 @@ impl Context {
         self.set_retry(Retry::Never);
     }
 
-    fn set_retry(&self, retry: Retry) {
-        if let Some(attempt) = self.attempt() {
-            *attempt.retry.lock() = retry;
+    /// Chooses the retry, unless the attempt has given up.
+    pub(super) fn set_retry(&self, retry: Retry) {
+        let Some(attempt) = self.attempt() else { return };
+        let mut chosen = attempt.retry.lock();
+        if *chosen != Retry::Never {
+            *chosen = retry;
         }
+    }
+
+    /// If the current task has no limit, has the host drop the handler, and run the task under
+    /// `limit` instead.
+    pub(super) async fn move_under_limit(&mut self, limit: Limit) {
+        let Some(attempt) = self.attempt().filter(|attempt| attempt.slot.is_none()) else { return };
+        *attempt.host_limit.lock() = Some(limit);
+        attempt.moving.cancel();
+        pending().await
     }
 
     pub(super) fn post_task(
@@ -231,9 +244,9 @@ impl<T: Task> PersistentEntity for Runner<T> {
         cx: &mut Context,
     ) -> Result<T::Output, String> {
         let token = begin_attempt(cx)?;
-        let unlimited = cx.attempt().filter(|attempt| !attempt.is_limited);
-        if unlimited.is_some_and(|attempt| T::limit(&input, &attempt.sender).is_some()) {
-            cx.expect_limit();
+        let unlimited = cx.attempt().filter(|attempt| attempt.slot.is_none());
+        if let Some(limit) = unlimited.and_then(|attempt| T::limit(&input, &attempt.sender)) {
+            cx.move_under_limit(limit).await;
         }
         self.0.run(input, token, cx).await.map_err(|error| format!("{error:#}"))
     }

@@ -5,6 +5,7 @@ use std::time::SystemTime;
 
 use crate::format;
 use crate::service::entity::host::stored::PendingMessages;
+use crate::service::entity::storage::delays::last_error;
 use crate::service::entity::storage::lifecycle::{Event, Life};
 use crate::service::entity::storage::{parked, request};
 use crate::service::journal::StoreError;
@@ -139,7 +140,8 @@ impl PendingMessages {
 }
 
 fn describe(row: ListedRow) -> PendingMessage {
-    let RowStatus { due, scheduled, attempts, error, .. } = row.status;
+    let RowStatus { due, scheduled, attempts, .. } = row.status;
+    let error = last_error(&row.status).map(str::to_owned);
     PendingMessage {
         id: row.id,
         key: row.key,

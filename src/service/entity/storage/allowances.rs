@@ -2,6 +2,7 @@
 //!
 //! A shared key has one owner, so the owner's memory suffices to enforce a limit across the
 //! cluster. A new owner does not know the starts of its predecessor, and begins with no allowance.
+//! It learns of a pause when one of its own attempts chooses a delay.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use super::limit::{Quota, Rate};
 use crate::deterministic::HashMap;
 
-/// The shared keys that have running attempts, or whose allowance has not refilled yet.
+/// The shared keys that have running attempts, are paused, or whose allowance has not refilled yet.
 #[derive(Debug, Default)]
 pub(crate) struct Allowances {
     by_key: HashMap<Arc<str>, Usage>,
@@ -24,6 +25,11 @@ pub(crate) struct Allowances {
 #[derive(Debug)]
 struct Usage {
     running: Vec<Running>,
+    /// The running attempts, plus the ended attempts whose handlers are still cleaning up.
+    slots: u32,
+    /// The delays that attempts have chosen. No attempt starts during a delay, so there are no more
+    /// delays than there were concurrent attempts.
+    delays: Vec<Delay>,
     /// The time from which the allowance is full.
     refilled_at: Instant,
     /// The shortest interval among the rates of the key's tasks.
@@ -33,6 +39,13 @@ struct Usage {
     paced_until: Instant,
     /// Whether the next start waits until an admitted attempt has begun.
     awaits_begin: bool,
+}
+
+#[derive(Debug)]
+struct Delay {
+    /// The token of the task that has chosen the delay.
+    token: u128,
+    until: Instant,
 }
 
 /// An admitted attempt.
@@ -72,11 +85,9 @@ impl Allowances {
     ) -> Result<(), Wait> {
         let known_since = self.opened_at.get(&shard).copied().max(self.forgotten_at).unwrap_or(now);
         let usage = self.usage(key, now);
-        let is_full =
-            quota.concurrency.is_some_and(|most| count(usage.running.iter()) >= most.get());
-        if is_full {
+        if quota.concurrency.is_some_and(|most| usage.slots >= most.get()) {
             return Err(Wait::Attempt);
-        } else if let Some(until) = usage.isolated_until(now) {
+        } else if let Some(until) = usage.isolated_until(now).or(usage.paused_until(now)) {
             return Err(Wait::Until(until));
         }
         let Some(Rate { interval, burst }) = quota.rate() else { return Ok(()) };
@@ -99,9 +110,26 @@ impl Allowances {
         }
     }
 
-    /// Records an attempt that has passed the [check](Self::check).
+    /// Records an attempt that has passed the [check](Self::check). The attempt must later
+    /// [end](Self::end), and [free its slot](Self::free_slot).
     pub(crate) fn admit(&mut self, key: &Arc<str>, attempt: Running, now: Instant) {
-        self.usage(key, now).running.push(attempt);
+        let usage = self.usage(key, now);
+        usage.running.push(attempt);
+        usage.slots += 1;
+    }
+
+    /// Starts no attempt of a key during the delay that one of its tasks has chosen.
+    pub(crate) fn pause(&mut self, key: &Arc<str>, token: u128, delay: Duration, now: Instant) {
+        let delays = &mut self.usage(key, now).delays;
+        delays.retain(|delay| delay.until > now);
+        delays.push(Delay { token, until: now + delay });
+    }
+
+    /// Ends the pause that a task has chosen, if any.
+    pub(crate) fn unpause(&mut self, key: &str, token: u128) {
+        if let Some(usage) = self.by_key.get_mut(key) {
+            usage.delays.retain(|delay| delay.token != token);
+        }
     }
 
     /// Records that the handler of an attempt begins. Returns whether a start was waiting for that.
@@ -116,9 +144,15 @@ impl Allowances {
         std::mem::take(&mut usage.awaits_begin)
     }
 
-    pub(crate) fn end(&mut self, key: &str, id: u64, now: Instant) {
+    pub(crate) fn end(&mut self, key: &str, id: u64) {
+        if let Some(usage) = self.by_key.get_mut(key) {
+            usage.running.retain(|running| running.id != id);
+        }
+    }
+
+    pub(crate) fn free_slot(&mut self, key: &str, now: Instant) {
         let Some(usage) = self.by_key.get_mut(key) else { return };
-        usage.running.retain(|running| running.id != id);
+        usage.slots = usage.slots.saturating_sub(1);
         if !usage.is_needed(now) {
             self.by_key.remove(key);
         }
@@ -147,11 +181,13 @@ impl Allowances {
 
     fn usage(&mut self, key: &Arc<str>, now: Instant) -> &mut Usage {
         if self.by_key.len() >= MAX_KEYS && !self.by_key.contains_key(key) {
-            self.by_key.retain(|_, usage| !usage.running.is_empty());
+            self.by_key.retain(|_, usage| usage.slots > 0);
             self.forgotten_at = Some(now);
         }
         let unused = || Usage {
             running: Vec::new(),
+            slots: 0,
+            delays: Vec::new(),
             refilled_at: now,
             shortest_interval: Duration::MAX,
             paced_until: now,
@@ -163,7 +199,13 @@ impl Allowances {
 
 impl Usage {
     fn is_needed(&self, now: Instant) -> bool {
-        !self.running.is_empty() || self.refilled_at.max(self.paced_until) > now
+        self.slots > 0
+            || self.refilled_at.max(self.paced_until) > now
+            || self.paused_until(now).is_some()
+    }
+
+    fn paused_until(&self, now: Instant) -> Option<Instant> {
+        self.delays.iter().map(|delay| delay.until).max().filter(|until| *until > now)
     }
 
     fn isolated_until(&self, now: Instant) -> Option<Instant> {
@@ -220,7 +262,8 @@ mod tests {
                 let attempt = Running { id: 1, token: 1, isolated_until: None, cancel, reserved };
                 allowances.admit(&key, attempt, time);
                 allowances.begin(&key, 1, time);
-                allowances.end(&key, 1, time);
+                allowances.end(&key, 1);
+                allowances.free_slot(&key, time);
                 starts += 1;
             }
             assert!((60..=6_008).contains(&starts), "{starts} starts with a period of {period} s");

@@ -62,7 +62,8 @@ impl Limit {
     }
 
     /// Sets how many attempts may run at once. The minimum is 1. A task that waits for a retry
-    /// does not count.
+    /// does not count, although a [delay that it has chosen](crate::node::Context::retry_after)
+    /// pauses the key.
     pub fn concurrency(mut self, attempts: u32) -> Self {
         self.quota.concurrency = Some(at_least_one(attempts));
         self
@@ -102,5 +103,6 @@ fn at_least_one(count: u32) -> NonZeroU32 {
     NonZeroU32::new(count).unwrap_or(NonZeroU32::MIN)
 }
 
-const PREFIX: &str = "limit/";
+/// The beginning of each shared key.
+pub(crate) const PREFIX: &str = "limit/";
 const MAX_PERIOD: Duration = Duration::from_secs(365 * 24 * 3_600);

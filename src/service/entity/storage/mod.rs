@@ -5,6 +5,7 @@ pub(super) mod allowances;
 pub(super) mod attempt;
 pub(super) mod collections;
 pub(super) mod declared;
+pub(super) mod delays;
 pub(super) mod lifecycle;
 pub(super) mod limit;
 pub(super) mod marks;

@@ -14,6 +14,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use super::delays::last_error;
 use super::limit::Quota;
 use super::persistence::token_of;
 use crate::event::OneLine;
@@ -30,8 +31,8 @@ use crate::trace::Trace;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct GaveUp {
-    /// The number of failed attempts. Attempts that a cancellation, a shutdown or a crash has
-    /// interrupted are not counted.
+    /// The number of failed attempts, including those that have chosen their delays. Attempts that
+    /// a cancellation, a shutdown or a crash has interrupted are not counted.
     pub attempts: u32,
     /// The error of the last attempt. If the request was ended from outside, as by a cancellation,
     /// the text begins with that reason.
@@ -83,7 +84,7 @@ impl GaveUp {
     /// Returns the outcome of a request that is ended from outside, with the error of its last
     /// attempt, if any.
     pub(crate) fn ended(reason: &str, status: &RowStatus) -> Self {
-        let error = match &status.error {
+        let error = match last_error(status) {
             Some(last) => format!("{reason}; the last attempt failed: {last}"),
             None => reason.to_owned(),
         };

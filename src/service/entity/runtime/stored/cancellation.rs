@@ -15,7 +15,9 @@ use crate::deterministic::{HashMap, watch};
 use crate::service::entity::runtime::actor::BoxFuture;
 use crate::service::entity::runtime::turns::access::Access;
 use crate::service::entity::storage::persistence::Writes;
-use crate::service::entity::storage::request::{CANCEL, GaveUp, Requester, outcome_attributes};
+use crate::service::entity::storage::request::{
+    CANCEL, GaveUp, Requester, is_request, outcome_attributes,
+};
 use crate::store::pending::{DueRows, IMMEDIATE, PendingChange};
 use crate::store::pending_listing::{ListedRow, Selection};
 use crate::store::{StoreError, WriteOp, slot_of};
@@ -107,6 +109,9 @@ impl RunningTask {
         // The key of a task is its token.
         let token = u128::from_str_radix(&entity.key, 16).unwrap_or_default();
         let mut writes = Writes::default();
+        if !rows.iter().any(|row| is_request(&row.format)) {
+            writes.append(self.access.forward_cancellation(&self.dispatcher, token).await?);
+        }
         for row in rows {
             writes.append(self.access.end_cancelled(&self.dispatcher, &row, token).await?);
         }

@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use tokio_util::sync::CancellationToken;
+
 use super::cancellation::RunningTask;
 use super::dispatcher::{Dispatcher, Ticket};
 use super::limited::Limited;
@@ -102,26 +104,35 @@ impl<'a> Delivery<'a> {
         matches!(&self.role, Role::Task(task) if task.is_cancelled())
     }
 
-    /// Returns a future that completes when the task in the row `id` has a cancellation.
-    fn cancellation(&self, id: u64) -> Option<BoxFuture<'static, ()>> {
+    /// Returns a future that completes when the task in the row `id` has a cancellation, or has to
+    /// be moved under its host's limit.
+    fn cancellation(&self, id: u64, attempt: Option<&Attempt>) -> Option<BoxFuture<'static, ()>> {
         match &self.role {
             Role::Entity => None,
-            Role::Task(task) => Some(Arc::clone(task).cancelled(id)),
+            Role::Task(task) => {
+                let cancelled = Arc::clone(task).cancelled(id);
+                let moving = attempt.map(|attempt| attempt.moving.clone()).unwrap_or_default();
+                Some(Box::pin(async move { _ = moving.run_until_cancelled(cancelled).await }))
+            }
             Role::Attempt(limited) => Some(Box::pin(limited.cancel.clone().cancelled_owned())),
         }
     }
 
     /// Returns what a task's handler learns about its attempt, unless the entity is no task.
     fn attempt(&self, requester: &Requester) -> Option<Arc<Attempt>> {
-        let on_begin = match &self.role {
+        let limited = match self.role {
             Role::Entity => return None,
             Role::Task(_) => None,
-            Role::Attempt(limited) => Some(limited.on_begin()),
+            Role::Attempt(limited) => Some(limited),
         };
-        let sender =
-            EntityId::new(requester.kind.as_str().into(), requester.key.as_str().into(), 0);
-        let is_limited = on_begin.is_some();
-        Some(Arc::new(Attempt { sender, is_limited, on_begin, retry: Retry::default().into() }))
+        Some(Arc::new(Attempt {
+            sender: EntityId::new(requester.kind.as_str().into(), requester.key.as_str().into(), 0),
+            slot: limited.map(Limited::slot),
+            on_begin: limited.map(Limited::on_begin),
+            retry: Retry::default().into(),
+            host_limit: None.into(),
+            moving: CancellationToken::new(),
+        }))
     }
 
     fn after(&self, due: &Due, event: Event<'_>) -> Transition {
@@ -366,16 +377,26 @@ impl Task {
             message: Some(message),
             envelope: Envelope { reply, trace, ..Envelope::default() },
             consume: Some(consume),
-            cancellation: delivery.cancellation(row.id),
+            cancellation: delivery.cancellation(row.id, attempt.as_deref()),
         };
         match self.turn(cx, input).await {
             TurnEnd::Succeeded | TurnEnd::NotCommitted(_) => Ok(None),
             TurnEnd::Failed(failure) => {
                 let retry = attempt.map(|attempt| *attempt.retry.lock());
+                if let (Role::Attempt(limited), Some(Retry::After(delay))) = (&delivery.role, retry)
+                {
+                    limited.pause(token, delay);
+                }
                 let kind = failure_kind(row, retry, recorder.as_deref());
                 Ok(Some(FailedAttempt { failure, kind }))
             }
-            TurnEnd::Interrupted => Err(Abandoned),
+            TurnEnd::Interrupted => {
+                let limit = attempt.and_then(|attempt| attempt.host_limit.lock().take());
+                let moved = |limit| self.access.move_under(delivery.dispatcher, row, &limit);
+                let writes = limit.and_then(moved).ok_or(Abandoned)?;
+                self.stage(None, Change { writes, ..Change::default() });
+                Ok(None)
+            }
         }
     }
 

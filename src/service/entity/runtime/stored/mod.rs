@@ -4,6 +4,7 @@
 pub(super) mod cancellation;
 pub(super) mod delivery;
 pub(crate) mod dispatcher;
+mod host_limit;
 mod limited;
 pub(super) mod rows;
 pub(crate) mod schedules;

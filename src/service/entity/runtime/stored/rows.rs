@@ -15,6 +15,7 @@ use crate::node::peer::reply_to::recorded::Recorder;
 use crate::service::entity::error::report;
 use crate::service::entity::runtime::dispatch::message::AnyMessage;
 use crate::service::entity::runtime::turns::access::Access;
+use crate::service::entity::storage::delays::last_error;
 use crate::service::entity::storage::lifecycle::Transition;
 use crate::service::entity::storage::limit::is_shared_key;
 use crate::service::entity::storage::persistence::{PersistError, Writes, token_of};
@@ -123,11 +124,6 @@ impl Access {
         }
     }
 
-    /// Returns a recorder for a reply whose reader accepts these wire names.
-    pub(crate) fn recorder(&self, accepted: Vec<String>) -> Arc<Recorder> {
-        Recorder::new(accepted, Arc::clone(&self.core.observers))
-    }
-
     /// Returns the recorder for the reply to a request, which `consume` posts as the outcome.
     pub(crate) fn expect_reply(
         &self,
@@ -136,7 +132,7 @@ impl Access {
         requester: Requester,
         consume: &mut Writes,
     ) -> Arc<Recorder> {
-        let recorder = self.recorder(requester.accepted.clone());
+        let recorder = Recorder::new(requester.accepted.clone());
         let attributes = outcome_attributes(self.token(row), row.attributes.trace.clone());
         let dispatcher = Arc::clone(dispatcher);
         let post = move |reply| requester.post(Ok(reply), dispatcher.clock.now(), attributes);
@@ -153,7 +149,7 @@ impl Access {
     ) -> Option<Writes> {
         let Transition::Exhausted(status) = transition else { return None };
         let requester = Requester::of(&row.format, &row.message)?;
-        let error = status.error.clone().unwrap_or_default();
+        let error = last_error(status).unwrap_or_default().to_owned();
         let gave_up = GaveUp { attempts: status.attempts, error, is_cancelled: false };
         let attributes = outcome_attributes(self.token(row), row.attributes.trace.clone());
         let mut writes = self.finish_row(dispatcher, row, Transition::Removed);
@@ -176,12 +172,11 @@ impl Access {
         if is_limited && sender().is_some_and(|sender| sender.is_erased()) {
             return true;
         }
+        // A store may hold the outcome of a request that a task has sent.
         let is_orphaned = self.runtime.turns.is_task && row.format == OUTCOME;
-        if is_orphaned {
-            let message = "a task has started a task or a request, whose outcome is discarded \
-                because a task has no continuation; start both from an entity";
-            let detail = format!("most recently task `{}`", OneLine(&self.entity.key));
-            report(&self.core, &self.entity.kind, Code::EntityOutcomeDiscarded, message, detail);
+        if let Some(held_back) = is_orphaned.then(|| self.core.log.admit()).flatten() {
+            let entity = &self.entity;
+            tracing::warn!(?entity, held_back, "deleting an outcome that was sent to a task");
         }
         is_orphaned
     }

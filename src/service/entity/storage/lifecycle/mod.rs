@@ -19,7 +19,8 @@
 //!   cannot start, the message cannot be decoded, the handler fails, or the store refuses the
 //!   commit. An outage or a handoff is not an event at all. A recurring reminder is the exception:
 //!   its exhausted occurrence would be skipped instead of parked, so only the failures of its
-//!   handler count, and the occurrence waits for as long as the handler cannot run.
+//!   handler count, and the occurrence waits for as long as the handler cannot run. A task's
+//!   failure is also excused if the task has [chosen its delay](ChosenDelays).
 //! - **Crashes.** A handler that crashes its process leaves no trace. A host therefore *marks* a
 //!   message that an earlier host may have begun, by counting a takeover in the row. An outcome
 //!   clears the count, and an orderly stop withdraws the mark, so only crashes accumulate.
@@ -27,6 +28,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use super::delays::{ChosenDelays, chosen_ms};
 use super::request::former_post_id;
 use crate::backoff::Backoff;
 use crate::store::pending::{DueRows, IMMEDIATE, PARKED, PendingRow, RowStatus, TRIAL_TAKEOVERS};
@@ -175,17 +177,17 @@ impl Life<'_> {
                 Transition::Updated(RowStatus { attempts: status.attempts, ..failed })
             }
             (_, Event::Failure { error, kind, max_attempts, .. })
-                if kind == FailureKind::Permanent
-                    || status.attempts.saturating_add(1) >= max_attempts =>
+                if kind == FailureKind::Permanent || self.used_after(kind) >= max_attempts =>
             {
                 Transition::Exhausted(self.next(now).unwrap_or_else(|| self.failed(PARKED, error)))
             }
-            (_, Event::Failure { error, kind: FailureKind::Delayed(delay), .. }) => {
-                let due = now + ms(delay.min(MAX_NAMED_DELAY));
-                Transition::Updated(RowStatus { scheduled: due, ..self.failed(due, error) })
+            (_, Event::Failure { error, kind: kind @ FailureKind::Delayed(delay), .. }) => {
+                let due = now + chosen_ms(delay);
+                let failed = self.failed_with(due, error, self.delays_after(kind));
+                Transition::Updated(RowStatus { scheduled: due, ..failed })
             }
-            (_, Event::Failure { error, backoff, random, .. }) => {
-                let delay = ms(backoff.delay_after(status.attempts));
+            (_, Event::Failure { error, kind, backoff, random, .. }) => {
+                let delay = ms(backoff.delay_after(self.used_after(kind).saturating_sub(1)));
                 Transition::Updated(self.failed(jittered(now, delay, random), error))
             }
             (_, Event::TooManyCrashes) => Transition::Exhausted(self.after_crashes(now)),
@@ -205,13 +207,27 @@ impl Life<'_> {
         Some(timed(self.recurrence?.advance(self.status.scheduled, now).next))
     }
 
+    fn delays_after(&self, kind: FailureKind) -> ChosenDelays {
+        let delays = ChosenDelays::of(self.status);
+        if let FailureKind::Delayed(delay) = kind { delays.plus(chosen_ms(delay)) } else { delays }
+    }
+
+    /// Returns the attempts that count towards `max_attempts`, including this failure.
+    fn used_after(&self, kind: FailureKind) -> u32 {
+        self.status.attempts.saturating_add(1).saturating_sub(self.delays_after(kind).excused)
+    }
+
     fn failed(&self, due: u64, error: &str) -> RowStatus {
+        self.failed_with(due, error, ChosenDelays::of(self.status))
+    }
+
+    fn failed_with(&self, due: u64, error: &str, delays: ChosenDelays) -> RowStatus {
         RowStatus {
             due,
             scheduled: self.status.scheduled,
             attempts: self.status.attempts.saturating_add(1),
             takeovers: 0,
-            error: Some(error.chars().take(MAX_ERROR_CHARS).collect()),
+            error: Some(delays.append_to(error.chars().take(MAX_ERROR_CHARS).collect())),
         }
     }
 
@@ -363,7 +379,6 @@ pub(crate) const CRASHED: &str = "several hosts in a row stopped without complet
 /// The shortest and the longest pause before the trial of a reminder that has crashed its hosts.
 const MIN_TRIAL_PAUSE_MS: u64 = 60_000;
 const MAX_TRIAL_PAUSE_MS: u64 = 6 * 3_600_000;
-const MAX_NAMED_DELAY: Duration = Duration::from_secs(365 * 24 * 3_600);
 /// The length at which a stored error is cut off.
 const MAX_ERROR_CHARS: usize = 1_024;
 

@@ -1,7 +1,7 @@
 //! One attempt of a limited task, which runs beside the other attempts of its key.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
@@ -11,11 +11,12 @@ use crate::node::clock::now;
 use crate::service::entity::ids::HANDLING;
 use crate::service::entity::runtime::dispatch::task::Task;
 use crate::service::entity::runtime::stored::delivery::{Abandoned, Delivery, Role};
-use crate::service::entity::runtime::stored::dispatcher::Place;
+use crate::service::entity::runtime::stored::dispatcher::{Dispatcher, Place};
 use crate::service::entity::runtime::turns::access::Access;
 use crate::service::entity::storage::agenda::MAX_ISOLATION_MS;
 use crate::service::entity::storage::allowances::Running;
-use crate::service::entity::storage::attempt::OnBegin;
+use crate::service::entity::storage::attempt::{LimitSlot, OnBegin};
+use crate::service::entity::storage::delays::chosen_ms;
 use crate::service::entity::storage::limit::Quota;
 use crate::store::pending::PendingRow;
 
@@ -25,7 +26,19 @@ pub(in crate::service::entity::runtime::stored) struct Limited {
     id: u64,
     /// Drops the handler, because the task has a cancellation.
     pub(in crate::service::entity::runtime::stored) cancel: CancellationToken,
+    /// Dropped before the place, whose return resumes the key.
+    slot: Arc<Slot>,
     place: Place,
+}
+
+/// An attempt's share of the concurrency. A handler in another language may keep it while it cleans
+/// up after the attempt.
+#[derive(Debug)]
+struct Slot {
+    /// Weak, so that a stuck handler does not keep the store open.
+    dispatcher: Weak<Dispatcher>,
+    key: Arc<str>,
+    outlives_place: bool,
 }
 
 /// An attempt's turn in its shard, for which a handoff and a shutdown wait.
@@ -49,7 +62,20 @@ impl Limited {
         let isolated_until = is_isolated.then(|| now + Duration::from_millis(MAX_ISOLATION_MS));
         let running = Running { id, token, isolated_until, cancel: cancel.clone(), reserved };
         dispatcher.allowances.lock().admit(key, running, now);
-        Self { id, cancel, place }
+        let (dispatcher, key) = (Arc::downgrade(dispatcher), Arc::clone(key));
+        let slot = Arc::new(Slot { dispatcher, key, outlives_place: true });
+        Self { id, cancel, slot, place }
+    }
+
+    pub(in crate::service::entity::runtime::stored) fn slot(&self) -> LimitSlot {
+        LimitSlot { _guard: Arc::<Slot>::clone(&self.slot) }
+    }
+
+    /// Pauses the key for a delay that the attempt has chosen.
+    pub(in crate::service::entity::runtime::stored) fn pause(&self, token: u128, delay: Duration) {
+        let Place { dispatcher, key } = &self.place;
+        let delay = Duration::from_millis(chosen_ms(delay));
+        dispatcher.allowances.lock().pause(key, token, delay, dispatcher.clock.instant());
     }
 
     /// Runs the attempt in the background. Fails if the shard admits no further turns.
@@ -93,9 +119,22 @@ impl Limited {
 impl Drop for Limited {
     fn drop(&mut self) {
         let Place { dispatcher, key } = &self.place;
-        dispatcher.allowances.lock().end(key, self.id, dispatcher.clock.instant());
+        dispatcher.allowances.lock().end(key, self.id);
+        if let Some(slot) = Arc::get_mut(&mut self.slot) {
+            slot.outlives_place = false;
+        }
         if self.cancel.is_cancelled() {
             dispatcher.wake_for_cancellations(key);
+        }
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        let Some(dispatcher) = self.dispatcher.upgrade() else { return };
+        dispatcher.allowances.lock().free_slot(&self.key, dispatcher.clock.instant());
+        if self.outlives_place {
+            dispatcher.resume(&self.key);
         }
     }
 }

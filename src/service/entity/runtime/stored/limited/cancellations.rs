@@ -38,6 +38,9 @@ impl Task {
         if rows.is_empty() {
             return Ok(false);
         }
+        for token in rows.iter().filter_map(|row| row.attributes.token) {
+            dispatcher.allowances.lock().unpause(&self.access.entity.key, token);
+        }
         let is_erased = |row: &PendingRow| {
             request::decode(&row.message).is_ok_and(|Cancellation { is_erased }| is_erased)
         };
