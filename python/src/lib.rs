@@ -64,7 +64,7 @@ mod _native {
     #[pymodule_export]
     use crate::node::{Network, Node, start};
     #[pymodule_export]
-    use crate::plain::composite_hash;
+    use crate::plain::{composite_hash, decode_plain, encode_plain};
     #[pymodule_export]
     use crate::port::{Port, Running};
     #[pymodule_export]
@@ -80,5 +80,5 @@ mod _native {
     #[pymodule_export]
     use crate::trace::trace_with;
     #[pymodule_export]
-    use crate::turn::Turn;
+    use crate::turn::{Slot, Turn};
 }

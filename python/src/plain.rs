@@ -62,6 +62,22 @@ fn encode_as<M: RemoteMessage>(value: &M) -> Option<(String, Vec<u8>)> {
     Some((["bincode:", M::MANIFEST].concat(), payload))
 }
 
+/// Returns the wire name and the payload of a primitive value, or `None` for any other value.
+#[pyfunction]
+pub(crate) fn encode_plain(value: &Bound<'_, PyAny>) -> Option<(String, Vec<u8>)> {
+    encode(value)
+}
+
+/// Returns a tuple with the primitive value, or `None` if `wire_name` denotes any other type.
+#[pyfunction]
+pub(crate) fn decode_plain(
+    py: Python<'_>,
+    wire_name: &str,
+    payload: &[u8],
+) -> PyResult<Option<(Py<PyAny>,)>> {
+    Ok(read(py, wire_name, payload).transpose()?.map(|value| (value,)))
+}
+
 /// Returns the hash in the manifest of a composite type that is written as in Rust, such as
 /// `Vec<shop.v1.Item>`. Returns `None` if the type is not a valid composite.
 #[pyfunction]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import threading
 import time
 import weakref
@@ -119,10 +120,15 @@ class Actor:
         """The manifests of the messages that the actor accepts."""
         return {name for _, name in self._names}
 
+    def check_declarations(self) -> None:
+        """Raise `MessageError` if the handler needs a class that is still undeclared."""
+
     def start(self, node: Node, native: _native.Node) -> None:
         """Register the mailbox, and start handling messages on the event loop or on threads."""
         self.node, self._is_stopping, self._free_slots = node, False, self.options.concurrency
         self._ticks.clear()
+        # The caller may be the handler of a request, whose variables must not reach this actor.
+        self._variables = node._variables if self.is_async else contextvars.Context()
         self._port = current() if self.is_async else None
         self._inbox = inbox = self._register(native, self._port.native if self._port else None)
         if self._port is not None and inbox.number is not None:
@@ -226,6 +232,9 @@ class Actor:
         handled, yield_at, has_slot = 0, time.monotonic() + TIME_SLICE, True
         task = asyncio.current_task()
         try:
+            # An eager task begins within `_wake`, and would start the next task on the same stack.
+            if task not in self._tasks:
+                await asyncio.sleep(0)
             while has_slot and task not in self._tasks_without_slot and not self._is_stopping:
                 if self.options.gather and 0 < len(inbox) < self._max_messages:
                     await wait(inbox.gather, self._max_messages, timedelta(0, self.options.gather))
@@ -237,7 +246,7 @@ class Actor:
                     self._wake(inbox)
                 for call in self._calls(messages):
                     try:
-                        result = await call.handler.function(*call.arguments)
+                        result = await call.invoke()
                         if call.complete(result):
                             has_slot = self.streams_take_slots
                             with self._streaming(inbox, call):
@@ -285,7 +294,7 @@ class Actor:
             self._in_flight.discard(gathering)
         for call in self._calls(messages):
             try:
-                result = call.handler.function(*call.arguments)
+                result = call.invoke()
                 if call.complete(result):
                     with self._streaming(inbox, call):
                         hint = call.handler.reply_type
@@ -352,7 +361,7 @@ class Actor:
                 runs[-1][1].append(message)
                 runs[-1][2].append(letter)
             for handler, batch, letters in runs:
-                yield BatchCall(handler, batch, letters)
+                yield BatchCall(handler, batch, letters, self._variables.copy())
                 del taken.in_progress[: len(letters)]
         finally:
             self._in_flight.discard(taken)
@@ -361,6 +370,7 @@ class Actor:
 
     def _prepare(self, call: Call, message: object) -> Call | None:
         """Set the arguments of a call. Return `None` if the message has failed instead."""
+        call.variables = self._variables.copy()
         if call.handler.wants_context:
             call.context = Context(self, call.letter)
             call.arguments = (message, call.context)

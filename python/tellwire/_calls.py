@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import logging
 import types
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Generator
+from contextvars import Context
 from typing import TYPE_CHECKING, Any
 
 from tellwire import _native
@@ -23,15 +24,22 @@ _logger = logging.getLogger("tellwire")
 class Call:
     """A handler invocation, with the envelope through which the outcome is reported."""
 
-    __slots__ = ("arguments", "context", "handler", "letter", "node")
+    __slots__ = ("arguments", "context", "handler", "letter", "node", "variables")
 
     handler: Handler
     arguments: tuple[object, ...]
     letter: _native.Letter
     context: MessageContext | None
+    variables: Context
+    """The context variables of this call, which no other call sees."""
 
     def __init__(self, node: Node) -> None:
         self.node = node
+
+    def invoke(self) -> Any:
+        """Call the handler. The result of an `async def` handler has to be awaited."""
+        result = self.variables.run(self.handler.function, *self.arguments)
+        return _await_in(self.variables, result) if self.handler.is_async else result
 
     def complete(self, result: object) -> bool:
         """Reply with the handler's return value, unless the handler took the reply handle.
@@ -56,7 +64,7 @@ class Call:
 
     def in_context(self, function: Callable[..., Any], *arguments: object) -> Any:
         """Call a function with the handler's context variables, to run or start its stream."""
-        return function(*arguments)
+        return self.variables.run(function, *arguments)
 
     def finish(self) -> None:
         """End the stream after its last item."""
@@ -64,7 +72,7 @@ class Call:
 
     def fail(self, error: BaseException) -> None:
         """Log the handler's exception, and fail the ask."""
-        fail(self.letter, error)
+        self.variables.run(fail, self.letter, error)
 
 
 class BatchCall(Call):
@@ -73,8 +81,13 @@ class BatchCall(Call):
     __slots__ = ("_letters",)
 
     def __init__(
-        self, handler: Handler, messages: list[Any], letters: list[_native.Letter]
+        self,
+        handler: Handler,
+        messages: list[Any],
+        letters: list[_native.Letter],
+        variables: Context,
     ) -> None:
+        self.variables = variables
         self.handler, self.arguments, self._letters = handler, (messages,), letters
 
     def complete(self, result: Any) -> bool:
@@ -103,3 +116,23 @@ class BatchCall(Call):
         )
         for letter in self._letters:
             letter.fail(describe(error))
+
+
+@types.coroutine
+def _await_in(variables: Context, awaitable: Awaitable[Any]) -> Generator[Any, Any, Any]:
+    """Await with other context variables, but without the cost of a further task."""
+    steps = awaitable.__await__()
+    error: BaseException | None = None
+    while True:
+        try:
+            awaited = (
+                variables.run(next, steps) if error is None else variables.run(steps.throw, error)
+            )
+        except StopIteration as stop:
+            return stop.value
+        finally:
+            error = None
+        try:
+            yield awaited
+        except BaseException as thrown:
+            error = thrown

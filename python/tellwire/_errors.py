@@ -168,6 +168,14 @@ def describe(error: BaseException) -> str:
     return f"{type(error).__name__}: {text}" if text else type(error).__name__
 
 
+def leaf_errors(error: BaseException) -> list[BaseException]:
+    """Return the exceptions in an exception group, at any depth, or else the exception itself."""
+    # Python 3.10 has exception groups only as a backport.
+    if not any(cls.__name__ == "BaseExceptionGroup" for cls in type(error).__mro__):
+        return [error]
+    return [leaf for each in getattr(error, "exceptions", ()) for leaf in leaf_errors(each)]
+
+
 def safe_str(value: object) -> str:
     """Return `str(value)` as valid UTF-8, or a placeholder if `__str__` raises."""
     try:
@@ -182,6 +190,7 @@ _HINTS: Final[dict[str, str]] = {
     ),
     "call `persist_in` and `readable`": "pass `store` and `readable=True`",
     "call `persist_in` and `editable`": "pass `store` and `editable=True`",
+    "call `only_host`": "pass `only_host=True`",
     "declare it with `index`": "declare it in `indexes`",
     "call `allow_plaintext`": "pass `allow_plaintext=True`",
     "with `allow_subscribers`": "with `allow_subscribers=True`",

@@ -47,6 +47,8 @@ class Gate:
         self._interrupted_at: float | None = None
         self._watch: _native.Running | None = None
         self._on_interrupt: Callable[[], None] | None = None
+        self._slot: _native.Slot | None = None
+        """Makes an interrupted attempt count towards its limit, until its last task has ended."""
 
     async def run(
         self, stalls: WatchedCoroutines, function: Callable[..., _Coroutine], *arguments: object
@@ -71,7 +73,7 @@ class Gate:
             raise
         finally:
             self._runner = self._on_interrupt = None
-            del self._tasks[task]
+            self._forget(task)
             stalls.forget(task)
             if self._watch is not None:
                 port.actors.pop(self._watch.number, None)
@@ -91,7 +93,10 @@ class Gate:
         finally:
             self._runner = None
 
-    async def _run_child(self, coroutine: _Coroutine) -> Any:
+    async def _run_child(self, coroutine: _Coroutine, depth: int) -> Any:
+        # An eager task takes its first step before the task factory can adopt it.
+        if (task := asyncio.current_task()) is not None:
+            self._adopt(task, depth)
         return await self._steps(coroutine, _call)
 
     @types.coroutine
@@ -157,7 +162,7 @@ class Gate:
 
     def _interrupt(self) -> None:
         if self._runner is not None and self._interrupted_at is None:
-            self._interrupted_at = time.monotonic()
+            self._interrupted_at, self._slot = time.monotonic(), self._turn.slot()
             if self._on_interrupt is not None:
                 self._on_interrupt()
             self._cancel_generation()
@@ -187,11 +192,26 @@ class Gate:
         is_cleanup = self._interrupted_at is not None and current_runner() in self._tasks
         return is_cleanup or isinstance(self._runner, asyncio.Task)
 
-    def _adopt(self, task: asyncio.Task[Any]) -> None:
-        self._tasks[task] = self._tasks.get(current_runner(), 0) + 1
-        task.add_done_callback(self._tasks.pop)
+    def _adopt(self, task: asyncio.Task[Any], depth: int) -> None:
+        if task in self._tasks:
+            return
+        self._tasks[task] = depth
+        task.add_done_callback(self._forget)
         if self._interrupted_at is not None:
             self._cleaning_up.add(task)
+
+    def _forget(self, task: asyncio.Task[Any]) -> None:
+        del self._tasks[task]
+        if not self._tasks:
+            self._slot = None
+
+    def _has_cut_off_caller(self) -> bool:
+        """Return whether the caller belongs to an attempt that has ended before its handler."""
+        is_abandoned = self._runner is not None and not self._turn.is_awaited
+        if self._interrupted_at is None and not is_abandoned:
+            return False
+        # The callbacks of a shared connection may have inherited the context of the attempt.
+        return asyncio._get_running_loop() is None or current_runner() in self._tasks
 
 
 class _TaskFactory:
@@ -205,8 +225,9 @@ class _TaskFactory:
         gate = _current.get() if context is None else context.get(_current)
         if gate is None or not gate._adopts_new_tasks() or not asyncio.iscoroutine(coroutine):
             return self._create(loop, coroutine, options)
-        task = self._create(loop, gate._run_child(coroutine), options)
-        gate._adopt(task)
+        depth = gate._tasks.get(current_runner(), 0) + 1
+        task = self._create(loop, gate._run_child(coroutine, depth), options)
+        gate._adopt(task, depth)
         # A task that is cancelled before its first step never awaits the inner coroutine.
         task.add_done_callback(lambda _: coroutine.close())
         return task
@@ -223,6 +244,17 @@ def checkpoint(turn: _native.Turn) -> None:
         with suspended():
             if not wait_blocking(turn.resumed):
                 raise asyncio.CancelledError(_INTERRUPTED)
+
+
+def check_attempt(turn: _native.Turn | None = None) -> None:
+    """Raise `CancelledError` if the caller belongs to an attempt of a task that has ended.
+
+    `turn` is the attempt, for a caller that may not have inherited its context.
+    """
+    gate = _current.get()
+    is_cut_off = gate is not None and gate._is_attempt and gate._has_cut_off_caller()
+    if is_cut_off or (turn is not None and not turn.is_awaited):
+        raise asyncio.CancelledError(_INTERRUPTED)
 
 
 def _call(function: Callable[[Any], Any], argument: object) -> Any:

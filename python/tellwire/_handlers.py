@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import functools
 import inspect
-import logging
 import sys
 import typing
 from collections import abc
@@ -15,7 +14,6 @@ from tellwire._errors import MessageError
 from tellwire._messages import Kind, kinds_of, without_alias
 
 F = TypeVar("F", bound=Callable[..., Any])
-_logger = logging.getLogger("tellwire")
 
 
 class Handler(NamedTuple):
@@ -45,7 +43,8 @@ def on(method: F) -> F:
 
     The annotation of the first parameter after `self` selects the accepted message types. The
     marked methods of an object must be all `def` or all `async def`. If two methods accept a
-    message, the method whose types are a strict subset of the other's handles it.
+    message, the method whose types are a strict subset of the other's handles it. Any other overlap
+    raises `MessageError`.
     """
     method.__dict__["_tellwire_on"] = True
     return method
@@ -72,8 +71,8 @@ def functions_of(handler: Any) -> list[Callable[..., Any]]:
 def choose_handlers(owner: str, handlers: list[Handler]) -> list[tuple[Kind, Handler]]:
     """Return each message type with its handler.
 
-    A handler wins against those that take its types and more. Among the remaining handlers,
-    the first one wins, with a warning.
+    A handler wins against those that take its types and more. Raise `MessageError` if several
+    handlers remain.
     """
     candidates: dict[str, list[_Candidate]] = {}
     for handler in handlers:
@@ -84,8 +83,8 @@ def choose_handlers(owner: str, handlers: list[Handler]) -> list[tuple[Kind, Han
     for name, rivals in candidates.items():
         best = [one for one in rivals if not any(other.names < one.names for other in rivals)]
         if len(best) > 1:
-            text = "%s has several handlers for `%s`; the first in alphabetical order is used"
-            _logger.warning(text, owner, name)
+            text = f"{owner} has several handlers for `{name}`; "
+            raise MessageError(text + "remove the type from all but one of the methods")
         chosen.append((best[0].kind, best[0].handler))
     return chosen
 

@@ -85,12 +85,13 @@ class TaskType(Generic[M, R]):
 
         CHARGE = tellwire.TaskType[Pay, bool]("charge")
 
-    `limit` returns the `Limit` for an input. The entity that starts a task calls the function.
+    `limit` returns the `Limit` for an input, or `None` to exempt the input. Declare a kind's limit
+    either here or in `Node.task`.
     """
 
     _limit: LimitFunction | None = None
 
-    def __init__(self, kind: str, *, limit: Callable[[M], Limit] | None = None) -> None:
+    def __init__(self, kind: str, *, limit: Callable[[M], Limit | None] | None = None) -> None:
         self.kind, self._limit = kind, limit
 
     @functools.cached_property

@@ -8,6 +8,7 @@ from dataclasses import KW_ONLY, dataclass
 from datetime import timedelta
 from typing import Any
 
+from tellwire._errors import Error, leaf_errors, safe_str
 from tellwire._times import duration
 
 
@@ -53,14 +54,23 @@ class Limit:
         return self.key, self.concurrency, rate
 
 
-LimitFunction = Callable[[Any], Limit]
+LimitFunction = Callable[[Any], Limit | None]
 
 
-class RetryAfter(Exception):
+class _Choice(Exception):
+    """An exception with which an attempt chooses its retry."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # Only the text of the error is used, and many errors of HTTP clients cannot be unpickled.
+        return _rebuild, (type(self), *map(safe_str, self.args)), vars(self)
+
+
+class RetryAfter(_Choice):
     """Raised by a task to fail its attempt, and to be retried after `delay` seconds.
 
-    The delay replaces the backoff, as the HTTP header `Retry-After` does, and is at most a year.
-    The failure counts towards `max_attempts`.
+    The delay replaces the backoff, as the HTTP header `Retry-After` does, and lasts from 0.1 s to a
+    year. The failure does not count towards `max_attempts`, unless the task's delays add up to more
+    than a day. If the task has a `Limit`, no task with the same key starts during the delay.
     """
 
     def __init__(self, delay: float | timedelta, error: object = "the task has to wait") -> None:
@@ -69,8 +79,39 @@ class RetryAfter(Exception):
         self.delay = duration(0.0 if math.isnan(seconds) else min(max(seconds, 0.0), _YEAR))
 
 
-class GiveUp(Exception):
+class GiveUp(_Choice):
     """Raised by a task to end without a retry. The outcome is `GaveUp`, with this error."""
+
+
+def chosen_retry(error: BaseException) -> GiveUp | RetryAfter | None:
+    """Return what an exception, or a group of them, chooses: `GiveUp`, or the longest delay."""
+    errors = leaf_errors(error)
+    delays = [each for each in errors if isinstance(each, RetryAfter)]
+    longest = max(delays, key=lambda each: each.delay, default=None)
+    return next((each for each in errors if isinstance(each, GiveUp)), longest)
+
+
+def only_limit(
+    kind: str, of_handle: LimitFunction | None, of_host: LimitFunction | None
+) -> LimitFunction | None:
+    """Return the function that declares the limit of a kind, or raise `Error` if there are two."""
+    if of_handle is not None and of_host is not None and of_handle != of_host:
+        text = f"the task `{kind}` has two limits; "
+        raise Error(text + "pass `limit` either to its `TaskType` or to `Node.task`")
+    return of_host if of_handle is None else of_handle
+
+
+def limit_of(kind: str, function: LimitFunction | None, message: object) -> Limit | None:
+    """Return the limit for the input of a task."""
+    limit = None if function is None else function(message)
+    if limit is not None and not isinstance(limit, Limit):
+        raise TypeError(f"the `limit` of `{kind}` must return a `tellwire.Limit` or `None`")
+    return limit
+
+
+def _rebuild(cls: type[_Choice], *arguments: str) -> _Choice:
+    """Create an exception without its constructor, whose parameters differ from its `args`."""
+    return cls.__new__(cls, *arguments)
 
 
 def _check_count(name: str, count: object) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import inspect
 import logging
 import os
@@ -25,7 +26,6 @@ from tellwire._handles import EntityType, M, R, S, entity_types
 from tellwire._hosting import HostingMethods
 from tellwire._kubernetes import Kubernetes
 from tellwire._messages import declared
-from tellwire._outputs import OutputChecker
 from tellwire._port import current, flush_log, start_log, wait, wait_blocking
 from tellwire._queries import QueryMethods
 from tellwire._refs import Group, Ref
@@ -163,7 +163,8 @@ class Node(HostingMethods, QueryMethods):
         self._actors: dict[str, Actor] = {}
         self._actors_lock = threading.RLock()
         self._stores: dict[tuple[str | None, str | None], _native.Store] = {}
-        self._outputs = OutputChecker()
+        self._variables = contextvars.Context()
+        """The context variables at the start, with which each `async def` actor begins a message."""
         self._start_hooks: list[Callable[[], Any]] = []
         self._stop_hooks: list[Callable[[], Any]] = []
         self._periodic: dict[str, tuple[Callable[[], Any], float]] = {}
@@ -298,6 +299,7 @@ class Node(HostingMethods, QueryMethods):
             raise MessageError(f"{names}: declare messages before the node starts")
         if actor.is_async and not _has_loop():
             raise RuntimeError("an `async def` actor must be started on an event loop")
+        actor.check_declarations()
 
     def _start_actor(self, actor: Actor, native: _native.Node) -> None:
         if isinstance(actor, HostedKind) and (arguments := self._store_of(actor)):
@@ -489,6 +491,7 @@ class Node(HostingMethods, QueryMethods):
             if (arguments := self._missing_store(actor)) is not None:
                 self._stores[arguments] = await wait(_native.open_store, *arguments)
         actors = list(self._actors.values())
+        self._variables = contextvars.copy_context()
         for actor in actors:
             self._start_actor(actor, native)
         self._native, self._tracing = native, _tracing.start()

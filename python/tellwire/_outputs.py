@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import enum
-import logging
 import typing
 from collections.abc import Mapping
 from contextlib import suppress
@@ -18,61 +17,48 @@ from tellwire._handles import Types
 from tellwire._messages import declared, kind_of_class, members_of
 from tellwire._values import Err, Ok, read_reply
 
-_logger = logging.getLogger("tellwire")
+
+def check_promised_type(handle: Types, annotation: Any) -> None:
+    """Raise `MessageError` if a handler is declared to return a type that its handle excludes."""
+    for member in members_of(annotation) or (annotation,):
+        if not _is_exception(member) and not _may_overlap(member, handle.reply):
+            raise MessageError(_contradiction(handle, member))
 
 
-class OutputChecker:
-    """Compares the outputs of tasks with their handles, and warns once per kind of tasks."""
-
-    def __init__(self) -> None:
-        self._warned_kinds: set[str] = set()
-
-    def check_annotation(self, handle: Types, annotation: Any) -> None:
-        """Warn if a handler is declared to return a type that its handle excludes."""
-        for member in members_of(annotation) or (annotation,):
-            if not _may_overlap(member, handle.reply):
-                self._warn(handle, member)
-
-    def read(self, handle: Types, answer: Any) -> Any:
-        """Decode an output, even if it contradicts the handle.
-
-        Raise `UnexpectedReply` for a text in place of a `bool`, which would count as true.
-        """
-        with suppress(UnexpectedReply):
-            return read_reply(answer, handle.reply)
-        output = read_reply(answer, None)
-        if not _may_be_instance(output, handle.reply):
-            self._warn(handle, type(output))
-            promised = members_of(handle.reply) or (handle.reply,)
-            if isinstance(output, str) and bool in map(_class_of, promised):
-                text = f"the task `{handle.kind}` has returned a `str`, but its handle promises "
-                raise UnexpectedReply(text + type_name(handle.reply))
-        return output
-
-    def _warn(self, handle: Types, found: Any) -> None:
-        if handle.kind not in self._warned_kinds and len(self._warned_kinds) < _MAX_WARNINGS:
-            self._warned_kinds.add(handle.kind)
-            text = "the task `%s` returns %s, but its handle promises %s"
-            _logger.warning(text, handle.kind, type_name(found), type_name(handle.reply))
+def read_output(handle: Types, answer: Any) -> Any:
+    """Decode an output, or raise `UnexpectedReply` if the output contradicts the handle."""
+    with suppress(UnexpectedReply):
+        return read_reply(answer, handle.reply)
+    output = read_reply(answer, None)
+    if not _may_be_instance(output, handle.reply):
+        raise UnexpectedReply(_contradiction(handle, type(output)))
+    return output
 
 
 def check_output_type(name: str, annotation: Any) -> None:
-    """Raise `MessageError` if no declared output can be stored, and warn if only some can."""
-    parts = _leaf_types(annotation)
-    if not (unstorable := list(filter(_is_only_a_field, parts))):
-        return
-    text = "%s cannot return %s; make it a field of a class, "
-    text += "and declare that class with `@tellwire.message`"
-    if len(unstorable) == len(parts):
-        raise MessageError(text % (name, type_name(unstorable[0])))
-    _logger.warning(text, name, type_name(unstorable[0]))
+    """Raise `MessageError` if a task is declared to return a type that cannot be stored."""
+    for part in filter(_is_only_a_field, _leaf_types(annotation)):
+        text = f"{name} cannot return {type_name(part)}; make it a field of a class, "
+        raise MessageError(text + "and declare that class with `@tellwire.message`")
 
 
-def warn_if_undeclared(name: str, annotation: Any) -> None:
-    """Warn if a task is declared to return a class that is not a message type."""
+def check_output_is_declared(name: str, annotation: Any) -> None:
+    """Raise `MessageError` if a task is declared to return a class that is not a message type."""
     for part in filter(_is_undeclared, _leaf_types(annotation)):
-        text = "%s cannot return %s, and would give up after doing its work; "
-        _logger.warning(text + "declare the class with `@tellwire.message`", name, type_name(part))
+        text = f"{name} cannot return {type_name(part)}; "
+        raise MessageError(text + "declare the class with `@tellwire.message`")
+
+
+def _contradiction(handle: Types, found: Any) -> str:
+    return (
+        f"the task `{handle.kind}` returns {type_name(found)}, but its handle promises "
+        f"{type_name(handle.reply)}; correct the task, or add the type to the handle"
+    )
+
+
+def _is_exception(annotation: Any) -> bool:
+    """Return whether a type is that of an exception, which counts as raised if it is returned."""
+    return isinstance(annotation, type) and _may_be_subclass(annotation, BaseException)
 
 
 def _leaf_types(annotation: Any) -> list[Any]:
@@ -92,7 +78,7 @@ def _is_only_a_field(annotation: Any) -> bool:
 
 def _is_undeclared(annotation: Any) -> bool:
     cls = _class_of(annotation)
-    if cls is None or _is_only_a_field(cls):
+    if cls is None or _is_only_a_field(cls) or _is_exception(cls):
         return False
     if issubclass(cls, _BUILT_IN) or (cls.__module__ == "numpy" and cls.__name__ != "ndarray"):
         return False
@@ -143,7 +129,6 @@ def _may_be_subclass(cls: type, base: type) -> bool:
         return True  # Most protocols cannot be checked.
 
 
-_MAX_WARNINGS = 1024
 _BUILT_IN = (int, float, str, type(None), list, Ok, Err)
 """The classes other than messages that a task may return."""
 _ONLY_AS_FIELDS = (Mapping, tuple, set, frozenset, bytes, date, time, timedelta, Decimal, UUID)

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar, overload
 
 from tellwire import _native
-from tellwire._errors import AskError, TellError, UnexpectedReply, make
+from tellwire._errors import AskError, MessageError, TellError, UnexpectedReply, make
 from tellwire._formats import Format
+from tellwire._gate import check_attempt
 from tellwire._handles import M
 from tellwire._handles import R as Reply
-from tellwire._messages import Kind, kind_of
+from tellwire._messages import Kind, kind_of, kind_of_value
 from tellwire._port import wait, wait_blocking
 from tellwire._subscriptions import Decoder, Gap, Subscription
 from tellwire._times import time_limit
@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from tellwire._node import Node
 
 R = TypeVar("R")
-_logger = logging.getLogger("tellwire")
 _Operation = Callable[..., Any]
 """A native method that takes a port, a wire name, a payload and any further arguments."""
 
@@ -119,6 +118,7 @@ class _Target(Generic[M]):
 
     def _ask_limit(self, timeout: float | None) -> timedelta:
         """Return the time limit of an ask, or raise if the target could never answer."""
+        check_attempt()
         if self._is_caller():
             raise make("AskError", _SELF_ASK, "self_ask", False, [])
         return time_limit(timeout)
@@ -441,9 +441,9 @@ class Group(_Target[object]):
     def publish(self, message: object) -> None:
         """Send a message to the group's subscribers on all nodes, and to the actors that joined.
 
-        Each node gets one copy, and the call never waits. Delivery is at most once, and a
-        subscriber learns of a loss through a `Gap`. In an entity, use `EntityContext.publish`,
-        which waits for the commit.
+        The message may also be a `str`, a number, a `bool` or `None`. Each node gets one copy, and
+        the call never waits. Delivery is at most once, and a subscriber learns of a loss through a
+        `Gap`. In an entity, use `EntityContext.publish`, which waits for the commit.
 
         Raises:
             PublishError: The group's name is invalid, the node has stopped, or the node is a client
@@ -472,15 +472,15 @@ class Group(_Target[object]):
         A client needs members that were started with `allow_subscribers=True`.
 
         Args:
-            message: A declared message class, or a union of such classes. Any other message
-                becomes a `Gap`.
+            message: A declared message class, a primitive type such as `str`, or a union of those.
+                Any other message becomes a `Gap`.
             present_as: A label of at most 256 bytes, which `present` lists while the subscription
                 lasts.
             capacity: The size of the unread messages, in bytes, beyond which the oldest are
                 dropped. The default is 1 MiB.
 
         Raises:
-            MessageError: `message` is not a declared message class.
+            MessageError: `message` has a type that cannot be published.
             ValueError: `capacity` is not a positive integer.
             SubscribeError: The subscription could not begin, when it was awaited or entered.
         """
@@ -516,20 +516,25 @@ class Group(_Target[object]):
 
 def encode_published(message: object) -> tuple[str, bytes]:
     """Return the wire name and the payload with which a message is published."""
+    if kind_of_value(message) is None and (plain := _native.encode_plain(message)):
+        check_attempt()
+        return plain
     fmt = _checked_kind(message).formats[0]
     return fmt.wire_name, fmt.encode(message)
 
 
 def _checked_kind(message: object) -> Kind:
-    """Return the type of a message, and warn if the first message of the type has a wrong field.
+    """Return the type of a message, or raise `MessageError` if the message has a wrong field.
 
-    Checking every message would double its cost.
+    The checks end with the first valid message of a type, because they double the cost of sending.
+    The receiver refuses a later invalid message.
     """
+    check_attempt()
     kind = kind_of(message)
     if kind.name not in _checked:
-        _checked.add(kind.name)
         if problem := _wrong_field(kind.formats[0], message):
-            _logger.warning("message does not match its class: %s", problem)
+            raise MessageError(f"the message does not match its class: {problem}")
+        _checked.add(kind.name)
     return kind
 
 

@@ -100,7 +100,7 @@ class Watchdog:
         os._exit(1)
 
 
-DUPLICATE_SIGNAL_WINDOW = 0.1
+DUPLICATE_SIGNAL_WINDOW = 0.5
 """The time, in seconds, within which a repeated signal counts as a duplicate.
 
 The `timeout` command signals both the program and the program's process group.

@@ -14,6 +14,7 @@ from types import AsyncGeneratorType, GeneratorType
 from typing import Any
 
 from tellwire import _native
+from tellwire._errors import leaf_errors
 
 Headers = tuple[str, str]
 """The values of a `traceparent` and a `tracestate` header."""
@@ -51,7 +52,7 @@ class Tracing:
                 yield
             except Exception as error:
                 # The text of an exception may quote a message, and a refusal is not a failure.
-                if not getattr(error, "_is_refusal", False):
+                if not all(getattr(each, "_is_refusal", False) for each in leaf_errors(error)):
                     span.set_status(self._api.StatusCode.ERROR, type(error).__name__)
                 raise
 

@@ -40,6 +40,24 @@ async def until(changes: tellwire.Subscription, expected: list[str]) -> None:
         pass
 
 
+async def test_primitives_are_published_like_messages() -> None:
+    values = ["text", 7, 1.5, True, None, Push(1)]
+    async with testing.cluster(2) as (node, other):
+
+        @node.entities("echo", store=False)
+        async def echo(_: Count, step: Step, cx: tellwire.EntityContext) -> None:
+            cx.publish("room", step.ending)
+
+        feed = await other.group("room").subscribe(str | int | float | bool | Push | None)
+        texts = await node.group("room").subscribe(str)
+        for value in values:
+            node.group("room").publish(value)
+        assert await take(feed, len(values)) == values
+        assert await take(texts, 2) == ["text", Gap()]
+        await node.entity(echo, "a").ask(Step("committed"), timeout=60)
+        assert await anext(feed) == "committed"
+
+
 async def test_members_and_clients_receive_each_other_in_order() -> None:
     async with testing.cluster(2, allow_subscribers=True) as (a, b), testing.client(a) as client:
         rooms = [node.group("room") for node in (a, b, client)]
@@ -82,7 +100,7 @@ async def test_invalid_arguments_are_refused() -> None:
         with pytest.raises(tellwire.MessageError):
             room.subscribe(dict)
         with pytest.raises(tellwire.MessageError):
-            room.publish("text")
+            room.publish({})
         with pytest.raises(ValueError, match="capacity"):
             room.subscribe(Push, capacity=-1)
         with pytest.raises(tellwire.SubscribeError) as label:

@@ -50,10 +50,10 @@ def test_signals_in_quick_succession_count_as_one(monkeypatch, signum) -> None:
             signal.raise_signal(signum)
 
     with _shutdown.Signals(lambda: requests.append(signum)) as signals:
-        for seconds in (0, 0.01, 0.09):
+        for seconds in (0, 0.01, 0.49):
             signal_at(seconds)
         assert (requests, signals.is_forced) == ([signum], False)
-        signal_at(0.11)
+        signal_at(0.51)
         assert signals.is_forced
 
 
@@ -65,7 +65,7 @@ def test_second_ctrl_c_interrupts_a_cpu_bound_coroutine(programs: Programs) -> N
     time.sleep(1)
     for _ in range(2):
         member.process.send_signal(signal.SIGINT)
-        time.sleep(0.2)
+        time.sleep(1)
     assert member.wait(10) != 0
     assert any("KeyboardInterrupt" in line for line in member.seen)
     asker.kill()
