@@ -127,7 +127,8 @@ impl Audit<'_> {
     async fn check_all(&mut self) -> Result<(), StoreError> {
         let states = self.states;
         self.update_hosts();
-        for status in states.registered().await? {
+        // The indexer makes the same read, and reports its failure.
+        for status in states.registered().await.unwrap_or_default() {
             let mut declared = states.runtime.factory.indexes.iter();
             let Some(index) = declared.find(|index| index.name == status.name) else { continue };
             let build = self.builds.entry(Arc::clone(&index.name));
