@@ -24,8 +24,9 @@
 //! A message counts against the limit until the actor drops its [`Received`] or uses its reply
 //! port, or does so for a later message.
 //!
-//! ractor does not report whether a handler has succeeded. Only a reply therefore confirms a journal
-//! record, or a post or reminder to an entity, and their types need [`answer`](RactorActor::answer).
+//! ractor does not report whether a handler has succeeded. Only a reply therefore confirms a
+//! journal record, or a post or reminder to an entity, and their types need
+//! [`answer`](RactorActor::answer).
 //!
 //! With the `entities` feature, `adapter::entities` runs a ractor actor for each entity key.
 

@@ -17,8 +17,8 @@ macro_rules! decode_primitive {
 
 impl Encoded {
     /// Returns the message as JSON text, if the message is encoded as JSON or is a primitive value:
-    /// a number, a `bool`, a `String` or `()`. A float that is not finite becomes the string `"NaN"`,
-    /// `"inf"` or `"-inf"`.
+    /// a number, a `bool`, a `String` or `()`. A float that is not finite becomes the string
+    /// `"NaN"`, `"inf"` or `"-inf"`.
     ///
     /// Returns `None` for any other message, or if the payload cannot be decoded.
     #[must_use]
@@ -29,7 +29,7 @@ impl Encoded {
             return text.filter(|text| serde_json::from_str::<IgnoredAny>(text).is_ok());
         }
         decode_primitive!(self: (), bool, i8, i16, i32, i64, u8, u16, u32, u64, String => print);
-        decode_primitive!(self: f32, f64 => |float| print(float).or_else(|| print(&format!("{float}"))));
+        decode_primitive!(self: f32, f64 => print_float);
         None
     }
 }
@@ -38,6 +38,10 @@ fn print(value: &impl Serialize) -> Option<String> {
     let mut text = Vec::new();
     json::encode(value, &mut text).ok()?;
     String::from_utf8(text).ok()
+}
+
+fn print_float(float: &(impl Serialize + ToString)) -> Option<String> {
+    print(float).or_else(|| print(&float.to_string()))
 }
 
 /// Encodes JSON as the primitive type with this wire name. Returns `None` for any other type.

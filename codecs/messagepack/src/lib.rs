@@ -16,12 +16,12 @@
 //! - `Some(None)` and `Some(())` are encoded as `nil`, and therefore decode as `None`.
 //! - A type with a binary form, such as a UUID or an IP address, is written in that form.
 //!
-//! The decoder also reads the text forms of such types, as other languages send them. A message must
-//! use the same form throughout. Inside an internally tagged or untagged enum and a flattened
+//! The decoder also reads the text forms of such types, as other languages send them. A message
+//! must use the same form throughout. Inside an internally tagged or untagged enum and a flattened
 //! struct, serde reads an address only as text, so declare the field as a `String` there.
 //!
-//! A number of any width is accepted if the value fits the type. A whole float below 2⁵³ is accepted
-//! for an integer, because JavaScript sends large integers as floats.
+//! A number of any width is accepted if the value fits the type. A whole float below 2⁵³ is
+//! accepted for an integer, because JavaScript sends large integers as floats.
 //!
 //! # Size and speed
 //!
