@@ -349,6 +349,8 @@ mod manual {
     struct InternalsStorage;
     #[doc = include_str!("../docs/internals/layouts.md")]
     struct InternalsLayouts;
+    #[doc = include_str!("../docs/internals/named-fields.md")]
+    struct InternalsNamedFields;
     #[doc = include_str!("../docs/internals/simulation.md")]
     struct InternalsSimulation;
     #[doc = include_str!("../docs/internals/wire-format.md")]

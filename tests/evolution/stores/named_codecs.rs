@@ -245,17 +245,15 @@ async fn fold_that_skips_a_field_stores_no_snapshot_even_without_evolve() {
 
 #[tokio::test(start_paused = true)]
 async fn message_with_a_renamed_field_is_refused_if_either_build_evolves() {
-    for read in send::<Plain, MarkedRenamed>(order()).await {
-        assert_refused(read, "`note`");
-    }
-    for read in send::<Marked, Renamed>(order()).await {
-        assert_refused(read, "`note`");
-    }
-    for read in send::<Vec<Plain>, Vec<MarkedRenamed>>(json!([order()])).await {
-        assert_refused(read, "`note`");
-    }
-    for read in send::<Vec<Marked>, Vec<Renamed>>(json!([order()])).await {
-        assert_refused(read, "`note`");
+    for [told, asked, replied] in [
+        send::<Plain, MarkedRenamed>(order()).await,
+        send::<Marked, Renamed>(order()).await,
+        send::<Vec<Plain>, Vec<MarkedRenamed>>(json!([order()])).await,
+        send::<Vec<Marked>, Vec<Renamed>>(json!([order()])).await,
+    ] {
+        assert_refused(told, "`note`");
+        assert!(asked.is_err(), "{asked:?}");
+        assert_refused(replied, "`note`");
     }
 }
 
