@@ -25,7 +25,7 @@ from tellwire._errors import Error, MessageError, describe, leaf_errors
 from tellwire._gate import Gate
 from tellwire._handlers import Shape, functions_of
 from tellwire._handles import Types
-from tellwire._limits import GiveUp, LimitFunction, RetryAfter, chosen_retry
+from tellwire._limits import GiveUp, LimitFunction, RetryAfter, chosen_retry, limit_of
 from tellwire._messages import kind_of, kind_of_value, kinds_of
 from tellwire._outputs import check_output_is_declared, check_output_type
 from tellwire._replies import GENERATORS
@@ -96,7 +96,6 @@ class KindOptions:
             **vars(self),
             **{name: None if time is None else duration(time) for name, time in times.items()},
             "retry_delay": self.retry_delay and tuple(map(duration, self.retry_delay)),
-            "expects_limit": self.limit is not None,
         }
 
 
@@ -180,11 +179,21 @@ class HostedKind(Actor):
             else _TurnCall(self, call, turn, message)
         )
         try:
+            if self.kind.limit is not None and self._move_under_limit(call, turn, message):
+                return None
             self.handler_threads.call(turn_call.load, message)
         except Exception as error:
             turn_call.fail(error)
             return None
         return turn_call
+
+    def _move_under_limit(self, call: Call, turn: _native.Turn, message: object) -> bool:
+        """Apply this host's limit to a task that has none, and return whether the task has moved."""
+        limit = None if turn.slot() else limit_of(self.kind.name, self.kind.limit, message)
+        if limit is not None:
+            call.letter.fail("the task has to wait for its limit")
+            turn.move_under(limit._for_extension())
+        return limit is not None
 
 
 class TaskKind(HostedKind):

@@ -24,7 +24,7 @@ from tellwire._handles import (
     split_reply_type,
     task_types,
 )
-from tellwire._limits import Limit, limit_of, only_limit
+from tellwire._limits import GiveUp, Limit, limit_of, only_limit
 from tellwire._messages import kind_of
 from tellwire._native import Effect
 from tellwire._outputs import read_output
@@ -160,6 +160,15 @@ class TaskContext(TurnContext):
         """
         check_attempt(self._turn)
         self.node.group(group).publish(message)
+
+    if not TYPE_CHECKING:
+        # After an `AttributeError`, each retry would repeat the work before the call.
+        def start_task(self, *_: object, **__: object) -> NoReturn:
+            """End the task, which could never receive an outcome."""
+            text = "a task cannot start a task or a request, because it receives no outcome; "
+            raise GiveUp(text + "start the next step from the entity's continuation")
+
+        request = start_task
 
 
 class EntityContext(TurnContext):
