@@ -330,6 +330,53 @@ async fn open_streams_count_as_load_in_a_group() {
 
 #[cfg(all(feature = "entities", feature = "store"))]
 #[tokio::test(start_paused = true)]
+async fn handler_streams_beyond_the_window_in_memory_and_fails_at_once_with_a_store() {
+    let network = Network::builder(1).seeds([0]).start().await.unwrap();
+    network.members().all_up(1).await;
+    let node = network.node(0).unwrap();
+    let count = async |_: &mut u64, count: u64, cx: &mut Context| {
+        let mut sender = cx.reply_stream().unwrap();
+        for number in 0..count {
+            sender.send(&number).await?;
+        }
+        sender.finish();
+        Ok::<_, StreamSendError>(())
+    };
+    node.entities_with("memory", 0, count).in_memory().start().unwrap();
+    let store = tellwire::journal::Store::in_memory();
+    node.entities_with("stored", 0, count).persist_in(&store).start().unwrap();
+    for (kind, count) in [("memory", 3_000), ("stored", 1_000)] {
+        let entity = node.entity(kind, "ada");
+        let mut stream = entity.ask_stream::<u64, u64>(&count, WAIT).await.unwrap();
+        for number in 0..count {
+            assert_eq!(stream.next().await, Some(Ok(number)));
+        }
+        assert_eq!(stream.next().await, None);
+    }
+    let refused = node.entity("stored", "ada").ask_stream::<u64, u64>(&3_000, WAIT).await;
+    let expected = AskError::ActorFailed(StreamSendError::Uncommitted.to_string());
+    assert_eq!(refused.map(drop), Err(expected.into()));
+}
+
+#[cfg(feature = "entities")]
+#[tokio::test(start_paused = true)]
+async fn failed_turn_in_memory_aborts_its_stream() {
+    let network = Network::builder(1).seeds([0]).start().await.unwrap();
+    network.members().all_up(1).await;
+    let node = network.node(0).unwrap();
+    let fail = async |_: &mut u64, (): (), cx: &mut Context| {
+        let sender = cx.reply_stream::<u64>().unwrap();
+        tokio::spawn(async move { sender.closed().await });
+        sleep(SECOND).await;
+        Err::<(), _>("failed")
+    };
+    node.entities_with("memory", 0, fail).in_memory().start().unwrap();
+    let mut stream = node.entity("memory", "ada").ask_stream::<(), u64>(&(), WAIT).await.unwrap();
+    assert_eq!(stream.next().await, Some(Err(StreamError::Aborted)));
+}
+
+#[cfg(all(feature = "entities", feature = "store"))]
+#[tokio::test(start_paused = true)]
 async fn persistent_entity_streams_to_a_caller_behind_another_host() {
     let network = Network::builder(3).seeds([0]).start().await.unwrap();
     network.members().all_up(3).await;

@@ -17,7 +17,7 @@ use crate::event::Reason;
 use crate::node::core::Core;
 use crate::node::mailbox::Envelope;
 use crate::node::mailbox::sink::DeliverError;
-use crate::node::peer::turn::Turn;
+use crate::node::peer::turn::{Commit, Turn};
 use crate::node::schedule::panics::poll_catching;
 use crate::path::ActorPath;
 
@@ -111,8 +111,8 @@ impl Context {
         // The envelope is taken immediately, so that the message is accounted for even if the
         // future is dropped before its first poll.
         let span = self.begin_message(envelope, std::any::type_name::<T>());
-        let is_transactional = self.staged.host().is_some_and(EntityHost::is_transactional);
-        let turn = is_transactional.then(|| self.begin_turn());
+        let commit = self.staged.host().and_then(EntityHost::commits);
+        let turn = commit.map(|commit| self.begin_turn(commit));
         async move {
             let panic = {
                 let handler = async {
@@ -162,9 +162,9 @@ impl Context {
         self.fail_current(Reason::Panicked, detail);
     }
 
-    fn begin_turn(&mut self) -> Arc<Turn> {
-        let held =
-            HeldTurn::begin(self.reply.as_ref().filter(|_| self.is_ask()), self.source.clone());
+    fn begin_turn(&mut self, commit: Commit) -> Arc<Turn> {
+        let ask = self.reply.as_ref().filter(|_| self.is_ask());
+        let held = HeldTurn::begin(commit, ask, self.source.clone());
         let turn = Arc::clone(&held.turn);
         if let Some(reply_to) = &mut self.reply {
             reply_to.join(&turn);

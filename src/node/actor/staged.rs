@@ -14,7 +14,7 @@ use crate::node::mailbox::Envelope;
 use crate::node::mailbox::rejected::TellSource;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::peer::reply_to::ReplyTo;
-use crate::node::peer::turn::{Turn, TurnError};
+use crate::node::peer::turn::{Commit, Turn, TurnError};
 
 /// The delivery details of a reminder or a post, as returned by `Context::stored`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,9 +47,9 @@ pub(crate) trait EntityHost: Send + Sync {
     fn store_time(&self) -> Option<u64>;
     /// Returns the entity service's description of the kind's store, or `None` without a store.
     fn durability(&self) -> Option<&dyn Any>;
-    /// Returns whether the kind has a state or a store. Its turns are then rolled back if they
-    /// fail, so replies and tells wait for the end of the turn.
-    fn is_transactional(&self) -> bool;
+    /// Returns where turns are committed, or `None` if the kind has neither a state nor a store,
+    /// so that there is nothing to roll back, and nothing waits for the end of a turn.
+    fn commits(&self) -> Option<Commit>;
     /// Returns the kind's limit on the duration of a turn.
     #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor", feature = "tower"))]
     fn turn_timeout(&self) -> Option<std::time::Duration>;
@@ -76,7 +76,7 @@ pub(crate) struct StagedEffects {
 
 /// The effects of a handler that has ended.
 pub(crate) struct FinishedTurn {
-    /// `None` unless the kind is [transactional](EntityHost::is_transactional).
+    /// `None` unless the kind [commits](EntityHost::commits) turns.
     pub(crate) held: Option<HeldTurn>,
     pub(crate) timers: Vec<TimerChange>,
     pub(crate) failure: Option<Failure>,
@@ -133,7 +133,7 @@ impl StagedEffects {
         self.host.as_deref()
     }
 
-    /// Returns the turn in which replies are to be staged, if the kind is transactional.
+    /// Returns the turn in which replies are to be staged, if the kind commits turns.
     pub(super) fn turn(&self) -> Option<&Arc<Turn>> {
         self.open.as_ref().map(|open| &open.turn)
     }
@@ -147,7 +147,8 @@ impl StagedEffects {
 
     /// Returns whether an error from the handler is sent to a caller.
     pub(super) fn reports_error(&self) -> bool {
-        self.open.as_ref().is_some_and(|open| open.is_ask) && self.stored.is_none()
+        self.open.as_ref().is_some_and(|open| open.is_ask && !open.turn.has_answered())
+            && self.stored.is_none()
     }
 
     /// Returns whether a turn is open, and its message is not an ask.
@@ -169,10 +170,14 @@ impl Context {
 }
 
 impl HeldTurn {
-    pub(super) fn begin(reply: Option<&ReplyTo>, source: Option<Arc<TellSource>>) -> Self {
+    pub(super) fn begin(
+        commit: Commit,
+        reply: Option<&ReplyTo>,
+        source: Option<Arc<TellSource>>,
+    ) -> Self {
         let is_recorded = reply.is_some_and(ReplyTo::is_recording);
         Self {
-            turn: Turn::begin(),
+            turn: Turn::begin(commit),
             is_ask: reply.is_some(),
             is_recorded,
             source,

@@ -5,13 +5,26 @@
 
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
 use crate::event::Reason;
 
 /// The effects that are waiting for one commit.
-pub(crate) struct Turn(Mutex<TurnState>);
+pub(crate) struct Turn {
+    state: Mutex<TurnState>,
+    commit: Commit,
+    /// Whether the ask has been answered with a stream that does not wait for the commit.
+    has_answered: AtomicBool,
+}
+
+/// Where the changes of a turn are committed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Commit {
+    InMemory,
+    InStore,
+}
 
 /// The reason why a turn was not committed.
 #[derive(Debug, Clone)]
@@ -39,8 +52,22 @@ impl TurnError {
 }
 
 impl Turn {
-    pub(crate) fn begin() -> Arc<Self> {
-        Arc::new(Self(Mutex::new(TurnState::Open(Vec::new()))))
+    pub(crate) fn begin(commit: Commit) -> Arc<Self> {
+        let state = Mutex::new(TurnState::Open(Vec::new()));
+        Arc::new(Self { state, commit, has_answered: AtomicBool::new(false) })
+    }
+
+    pub(crate) fn is_in_memory(&self) -> bool {
+        self.commit == Commit::InMemory
+    }
+
+    /// Records that an error of the turn can no longer reach the caller.
+    pub(crate) fn mark_answered(&self) {
+        self.has_answered.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_answered(&self) -> bool {
+        self.has_answered.load(Ordering::Relaxed)
     }
 
     /// Makes `turn` the [current](Self::current) turn while `handler` runs.
@@ -58,7 +85,7 @@ impl Turn {
 
     /// Runs `effect` with the outcome of the turn, after the effects that were staged earlier.
     pub(crate) fn stage(&self, effect: impl FnOnce(Result<(), TurnError>) + Send + 'static) {
-        let outcome = match &mut *self.0.lock() {
+        let outcome = match &mut *self.state.lock() {
             TurnState::Open(effects) => return effects.push(Box::new(effect)),
             TurnState::Ended(outcome) => outcome.clone(),
         };
@@ -67,7 +94,7 @@ impl Turn {
 
     /// Fails the effects that have been staged so far. The turn stays open.
     pub(crate) fn discard_effects(&self, error: &TurnError) {
-        let effects = match &mut *self.0.lock() {
+        let effects = match &mut *self.state.lock() {
             TurnState::Open(effects) => std::mem::take(effects),
             TurnState::Ended(_) => return,
         };
@@ -78,7 +105,7 @@ impl Turn {
 
     /// Ends the turn and runs its effects.
     pub(crate) fn end(&self, outcome: &Result<(), TurnError>) {
-        let state = std::mem::replace(&mut *self.0.lock(), TurnState::Ended(outcome.clone()));
+        let state = std::mem::replace(&mut *self.state.lock(), TurnState::Ended(outcome.clone()));
         if let TurnState::Open(effects) = state {
             for effect in effects {
                 effect(outcome.clone());
@@ -87,7 +114,7 @@ impl Turn {
     }
 }
 
-debug_by!(Turn, |turn| is_open: matches!(*turn.0.lock(), TurnState::Open(_)));
+debug_by!(Turn, |turn| is_open: matches!(*turn.state.lock(), TurnState::Open(_)));
 
 tokio::task_local! {
     static CURRENT: Option<Arc<Turn>>;

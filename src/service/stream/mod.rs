@@ -89,6 +89,13 @@ pub enum StreamSendError {
     /// Too many items are unacknowledged. Only `try_send` returns this error.
     #[error("the consumer of the stream is behind")]
     Full,
+    /// The handler of a persistent entity has filled the stream's buffer, which cannot drain before
+    /// the turn is committed. The stream stays open.
+    #[error(
+        "the stream is full, and opens only after this turn is committed; move the sender into a \
+         tokio task"
+    )]
+    Uncommitted,
     /// The item cannot be encoded, is too large, or has a type that the consumer does not accept.
     /// The stream stays open.
     #[error(transparent)]

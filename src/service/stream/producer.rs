@@ -14,6 +14,8 @@ use crate::format;
 use crate::node::clock::now;
 use crate::node::peer::Peer;
 use crate::node::peer::caller::Caller;
+#[cfg(feature = "entities")]
+use crate::node::peer::turn::Turn;
 use crate::node::{ReplyTo, TellError};
 
 /// The state of one stream, shared by its sender and the service.
@@ -22,6 +24,9 @@ pub(super) struct Producer {
     capacity_freed: Notify,
     /// Cancelled when the stream has no consumer any more.
     pub(super) closed: CancellationToken,
+    /// The turn after whose commit the consumer learns of the stream.
+    #[cfg(feature = "entities")]
+    pub(super) awaited_turn: std::sync::OnceLock<std::sync::Weak<Turn>>,
 }
 
 struct Buffer {
@@ -83,7 +88,16 @@ impl Producer {
             buffer: Mutex::new(buffer),
             capacity_freed: Notify::new(),
             closed: CancellationToken::new(),
+            #[cfg(feature = "entities")]
+            awaited_turn: std::sync::OnceLock::new(),
         }
+    }
+
+    /// Returns whether the items cannot flow until the calling handler has returned.
+    #[cfg(feature = "entities")]
+    pub(super) fn waits_for_calling_handler(&self) -> bool {
+        let turns = self.awaited_turn.get().zip(Turn::current());
+        turns.is_some_and(|(awaited, current)| awaited.as_ptr() == Arc::as_ptr(&current))
     }
 
     /// Starts the time limit for the first pull. `expires_at` is the deadline of the ask.

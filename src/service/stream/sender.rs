@@ -29,9 +29,10 @@ pub struct EncodedStreamSender(Arc<Producer>);
 impl Context {
     /// Answers the current ask with a stream of items, for a caller that uses `ask_stream`.
     ///
-    /// Move the sender into a task to let the actor continue with its next message. An entity with
-    /// a state or a store must do so, because the caller learns of the stream only after the
-    /// commit. The items are not part of the commit, and the stream does not move with the entity.
+    /// Move the sender into a task to let the actor continue with its next message. A persistent
+    /// entity must do so, because the caller learns of the stream only after the commit. An entity
+    /// without a store opens the stream at once, and aborts it if the turn fails. The items are not
+    /// part of the commit, and the stream does not move with the entity.
     ///
     /// See the [module documentation](super) for an example.
     ///
@@ -97,12 +98,17 @@ impl<T: RemoteMessage> StreamSender<T> {
     /// # Errors
     ///
     /// Returns [`StreamSendError::Closed`] if the consumer is gone, and [`StreamSendError::Item`]
-    /// if the item cannot be encoded or is too large.
+    /// if the item cannot be encoded or is too large. In the handler of a persistent entity,
+    /// returns [`StreamSendError::Uncommitted`] instead of waiting.
     pub async fn send(&mut self, item: &T) -> Result<(), StreamSendError> {
         self.scratch.clear();
         self.encoding.encode_sent(item, &mut self.scratch).map_err(TellError::from)?;
         loop {
             match self.encoded.try_send(&self.wire_name, &self.scratch) {
+                #[cfg(feature = "entities")]
+                Err(StreamSendError::Full) if self.encoded.0.waits_for_calling_handler() => {
+                    return Err(StreamSendError::Uncommitted);
+                }
                 Err(StreamSendError::Full) => self.encoded.0.ready().await,
                 sent => return sent,
             }

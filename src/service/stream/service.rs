@@ -69,9 +69,21 @@ pub(super) fn open(core: &Core, asker: ReplyTo) -> Result<Arc<Producer>, ReplyEr
     let expires_at = asker.expires_at();
     #[cfg(feature = "entities")]
     let turn = asker.awaited_turn();
+    // Without a store, the items flow during the turn, so that the handler itself can send them.
+    #[cfg(feature = "entities")]
+    let (asker, is_immediate) = {
+        let mut asker = asker;
+        let is_immediate = asker.leave_in_memory_turn();
+        (asker, is_immediate)
+    };
     asker.reply(&opened).inspect_err(|_| streams.close(id))?;
     #[cfg(feature = "entities")]
     if let Some(turn) = turn {
+        if is_immediate {
+            producer.expect_pull(expires_at);
+        } else {
+            producer.awaited_turn.get_or_init(|| Arc::downgrade(&turn));
+        }
         turn.stage(move |outcome| match outcome {
             Ok(()) => {
                 if let Some(producer) = streams.get(id) {

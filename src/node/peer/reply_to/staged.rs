@@ -36,6 +36,16 @@ impl ReplyTo {
         self.0.turn.as_ref().map(|turn| Turn::current().unwrap_or_else(|| Arc::clone(turn)))
     }
 
+    /// Lets a reply through this handle go out at once, unless it would wait for a store. Returns
+    /// whether the reply goes out at once.
+    pub(crate) fn leave_in_memory_turn(&mut self) -> bool {
+        let waits_for_store = self.awaited_turn().is_some_and(|turn| !turn.is_in_memory());
+        if let Some(turn) = self.0.turn.take_if(|turn| turn.is_in_memory() && !waits_for_store) {
+            turn.mark_answered();
+        }
+        self.0.turn.is_none()
+    }
+
     /// Encodes a reply immediately, and sends the reply after the commit.
     #[cold]
     pub(super) fn stage_reply<R: RemoteMessage>(mut self, reply: &R) -> Result<(), TellError> {
@@ -118,6 +128,7 @@ mod tests {
     use crate::Settings;
     use crate::node::peer::Peer;
     use crate::node::peer::reply_to::CompletionCallback;
+    use crate::node::peer::turn::Commit;
 
     /// Records whether the record was confirmed.
     #[derive(Default)]
@@ -145,7 +156,7 @@ mod tests {
         for confirm in confirmations {
             for outcome in [Ok(()), Err(TurnError::CommitFailed("the store is down".into()))] {
                 let follower = Arc::new(Follower::default());
-                let turn = Turn::begin();
+                let turn = Turn::begin(Commit::InStore);
                 let mut record =
                     ReplyTo::for_service(Arc::clone(&peer), Arc::clone(&follower) as _);
                 record.join(&turn);

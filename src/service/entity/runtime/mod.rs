@@ -62,6 +62,7 @@ use crate::node::Received;
 use crate::node::actor::staged::EntityHost;
 use crate::node::core::Core;
 use crate::node::mailbox::directory::RegistrationState;
+use crate::node::peer::turn::Commit;
 use crate::path::ActorPath;
 use crate::service::entity::storage::persistence::EntityStore;
 use crate::service::watch::Terminated;
@@ -347,8 +348,11 @@ impl EntityHost for EntityRuntime {
         self.store.as_ref().map(|store| store as _)
     }
 
-    fn is_transactional(&self) -> bool {
-        self.store.is_some() || self.factory.codec.is_some()
+    fn commits(&self) -> Option<Commit> {
+        match self.store {
+            Some(_) => Some(Commit::InStore),
+            None => self.factory.codec.is_some().then_some(Commit::InMemory),
+        }
     }
 
     fn is_task(&self) -> bool {

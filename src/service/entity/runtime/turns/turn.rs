@@ -119,7 +119,7 @@ impl Task {
         if let Some(rows) = &self.rows {
             self.align_rows(rows, &cached);
         }
-        let must_succeed = runtime.is_transactional();
+        let must_succeed = runtime.commits().is_some();
         Some(OpenTurn { cached, consume, must_succeed, call: Call::Handler })
     }
 
@@ -237,6 +237,9 @@ impl Task {
         if forgets {
             self.snapshot = None;
             change.state = Some(None);
+        } else if self.access.runtime.store.is_none() {
+            // Only a rollback needs the encoding, so the next turn makes it.
+            self.snapshot = None;
         } else if !finished.is_refused {
             let is_required =
                 self.rows.as_ref().is_some_and(|rows| rows.needs_state(effects.ops()));
@@ -270,7 +273,7 @@ impl Task {
             return Ok(());
         };
         self.access.check_decodes(&state, &cached.actor)?;
-        if state.payload.len() > LARGE_STATE_BYTES && runtime.store.is_some() {
+        if state.payload.len() > LARGE_STATE_BYTES {
             let message = "a state exceeds 256 KiB, and each change writes all of it";
             let detail = format!("`{}` has {} bytes", OneLine(&entity.key), state.payload.len());
             report(core, &runtime.kind, Code::EntityStateLarge, message, detail);
@@ -361,11 +364,22 @@ impl Task {
         if let Some(mut cached) = self.cached.take() {
             let is_restored = is_kept && self.restore(&mut cached);
             self.cached = Some(cached);
+            if is_kept && !is_restored {
+                self.report_lost_state();
+            }
             if !is_restored {
                 self.stop_actor(Absence::Stopped).await;
             }
         }
         TurnEnd::Failed(failure)
+    }
+
+    fn report_lost_state(&self) {
+        let Access { runtime, core, entity, .. } = &self.access;
+        let message = "an in-memory state was dropped after a failed turn, because a rollback \
+            must encode and decode it";
+        let detail = format!("most recently `{}`", OneLine(&entity.key));
+        report(core, &runtime.kind, Code::EntityStateFailed, message, detail);
     }
 
     fn report_panic(&self, failure: Failure) -> Failure {
