@@ -159,7 +159,7 @@ enum Order {
 }
 
 /// Runs the scripts to their ends, and returns the provider's calls and the outcomes.
-async fn play(scripts: &[Script]) -> (Vec<Call>, Vec<(u32, Option<GaveUp>)>) {
+async fn play(scripts: &[Script]) -> (Vec<Call>, Outcomes) {
     let clock = TestClock::new(SystemTime::now());
     let shared = clock.clone();
     let network = Network::builder(1).seeds([0]).invariants(Vec::new());
@@ -178,7 +178,10 @@ async fn play(scripts: &[Script]) -> (Vec<Call>, Vec<(u32, Option<GaveUp>)>) {
     (calls, std::mem::take(&mut *outcomes.lock()))
 }
 
-struct Client(Arc<Mutex<Vec<(u32, Option<GaveUp>)>>>);
+/// The number of each task that has ended, with `None` for an output.
+type Outcomes = Vec<(u32, Option<GaveUp>)>;
+
+struct Client(Arc<Mutex<Outcomes>>);
 
 impl PersistentEntity for Client {
     const KIND: &'static str = "client";
