@@ -132,7 +132,7 @@ impl Forwarded {
     }
 
     /// Waits for capacity if necessary, and returns whether the actor was still alive.
-    pub(super) async fn is_accepted(self) -> bool {
+    pub(super) async fn accepted(self) -> bool {
         match self {
             Self::Accepted => true,
             Self::Terminated => false,
@@ -157,7 +157,7 @@ impl<T: FrameworkActor> Actor<BoxedMessage<T>> for Bridge<T> {
             return cx.stop_unhandled();
         }
         let forwarded = message.forward(&self.target, asker, cx);
-        let is_accepted = forwarded.is_accepted().await;
+        let is_accepted = forwarded.accepted().await;
         if is_accepted { self.target.record_forwarded() } else { cx.stop_unhandled() }
     }
 }

@@ -245,7 +245,7 @@ impl Actor<Passed> for Resident {
         let end = self.turn_end(&message, asker.as_ref(), cx);
         self.is_busy = true;
         let forwarded = self.actor.forward(message, asker, cx);
-        let is_accepted = forwarded.is_accepted().await;
+        let is_accepted = forwarded.accepted().await;
         if let Some(outcome) = outcome {
             if let Ok(Err(Unhandled { reason, detail })) = outcome.await {
                 cx.fail(detail.unwrap_or_else(|| reason.to_string()));

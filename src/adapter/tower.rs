@@ -211,7 +211,7 @@ where
                 });
                 true
             });
-            forwarded.is_accepted().await
+            forwarded.accepted().await
         })
     }
 }

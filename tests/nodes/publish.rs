@@ -317,8 +317,8 @@ async fn subscriber_reads_other_forms_and_gets_a_gap_for_other_types() {
     assert_eq!(gateway.stats().dead_letters_for(Reason::Undecodable), 1);
     assert_eq!(drain(&mut lists).await[1], Published::Message(vec![Score { points: 2 }]));
     let Some(Published::Message(first)) = encoded.next().await else { panic!("no message") };
-    assert_eq!(first.wire_name, "json:publish.v1.Score");
-    assert_eq!(first.payload, br#"{"points":1}"#);
+    assert_eq!(first[0].wire_name, "json:publish.v1.Score");
+    assert_eq!(first[0].payload, br#"{"points":1}"#);
 }
 
 #[tokio::test(start_paused = true)]

@@ -27,8 +27,10 @@ enum Tagged<T> {
 /// A value in every kind of container.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 enum Nested<T> {
-    Fields { map: BTreeMap<u8, Vec<(Option<Result<T, ()>>,)>> },
+    Fields { map: BTreeMap<u8, Vec<Element<T>>> },
 }
+
+type Element<T> = (Option<Result<T, ()>>,);
 
 fn tagged<T>(value: T) -> Tagged<T> {
     Tagged::Only { value }

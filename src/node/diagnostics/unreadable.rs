@@ -16,7 +16,7 @@ impl Registry {
 }
 
 /// Fails if this build cannot decode bytes that it has just encoded. serde can encode more than it
-/// can decode, for example a NaN in JSON, or a skipped field in bincode.
+/// can decode, for example a skipped field in bincode.
 ///
 /// Bytes in another version or codec than the type's own are meant for another build, and pass.
 pub(crate) fn check_round_trip<M: RemoteMessage>(

@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicU16;
 
 use super::*;
 use crate::association::control::Amount;
+use crate::format::Descriptor;
 use crate::settings::Settings;
 use crate::trace::Trace;
 

@@ -300,7 +300,7 @@ impl Inspector {
     pub(crate) fn to_stored(&self, input: Encoded) -> Payload {
         let Encoded { wire_name, payload } = input;
         if wire_name.starts_with("json:") {
-            // The operator has been told about unknown fields, which an evolving type would refuse.
+            // The operator has been told about unknown fields, which the owner would refuse.
             return (wire_name, self.reencode_json(&payload).unwrap_or(payload)).into();
         }
         (format::join(&wire_name, format::split(self.own_format()).1), payload).into()

@@ -7,7 +7,7 @@ use std::any::TypeId;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use self::view::{RowView, UnknownFields};
+pub(crate) use self::view::RowView;
 use super::store_clock::StoreClock;
 use super::upkeep;
 use crate::node::core::Core;

@@ -37,14 +37,6 @@ pub(crate) struct RowView {
     turn: Mutex<Turn>,
 }
 
-/// The fields of a row that this build does not know.
-#[derive(Clone)]
-pub(crate) struct UnknownFields {
-    pub(crate) kept: Option<KeptFields>,
-    /// The paths of the fields that a write of the row deletes.
-    pub(crate) dropped: BTreeSet<String>,
-}
-
 #[derive(Default)]
 struct Layers {
     committed: Revision,
@@ -73,7 +65,7 @@ struct Turn {
     failure: Option<PersistError>,
     /// The start of each read that is waiting for the store.
     waiting: Vec<Instant>,
-    unknown: BTreeMap<(Arc<str>, Vec<u8>), UnknownFields>,
+    unknown: BTreeMap<(Arc<str>, Vec<u8>), KeptFields>,
     unknown_bytes: usize,
 }
 
@@ -270,14 +262,13 @@ impl RowView {
     }
 
     /// Remembers the unknown fields of a row that the current turn has read.
-    pub(crate) fn remember(&self, collection: &Arc<str>, id: &[u8], fields: UnknownFields) {
-        let kept = fields.kept.as_ref().map_or(0, KeptFields::size);
-        let size = id.len() + kept + fields.dropped.iter().map(String::len).sum::<usize>();
+    pub(crate) fn remember(&self, collection: &Arc<str>, id: &[u8], fields: KeptFields) {
+        let size = id.len() + fields.size();
         let mut turn = self.turn.lock();
         if turn.unknown_bytes <= MAX_UNKNOWN_BYTES
             && turn.unknown.insert((Arc::clone(collection), id.to_vec()), fields).is_none()
         {
-            turn.unknown_bytes += size + size_of::<UnknownFields>();
+            turn.unknown_bytes += size + size_of::<KeptFields>();
         }
     }
 
@@ -287,7 +278,7 @@ impl RowView {
         &self,
         collection: &Arc<str>,
         id: &[u8],
-    ) -> Result<Option<UnknownFields>, EffectError> {
+    ) -> Result<Option<KeptFields>, EffectError> {
         let turn = self.turn.lock();
         match turn.unknown.get(&(Arc::clone(collection), id.to_vec())) {
             None if turn.unknown_bytes > MAX_UNKNOWN_BYTES => {
