@@ -5,6 +5,16 @@
 //! Neither this crate nor tellwire needs `protoc`. Fields can be added and removed according to the
 //! Protocol Buffers rules without changing the manifest.
 //!
+//! # Integers
+//!
+//! An integer that does not fit a 32-bit field is refused, whereas other implementations truncate
+//! it. The format does not record whether the writer's field was `int64`, `uint64` or `sint64`, so
+//! a change between those types still changes values.
+//!
+//! The check encodes a message again if the message may hold a large integer. If the result differs
+//! from the input, the check examines each distinct field path, and refuses a message that has
+//! hundreds of them at a depth of 20 or more.
+//!
 //! # Protection against malicious input
 //!
 //! * Nesting deeper than 100 levels fails with [`CodecFault::TooDeep`], in both known and unknown
@@ -25,7 +35,8 @@
 //!
 //! The table compares Protocol Buffers with the default format for a small order (2 line items) and
 //! a large order (315 line items), as measured by `cargo bench --bench codecs`.
-//! `docs/reference/performance.md` in the tellwire repository compares all codecs.
+//! `docs/reference/performance.md` in the tellwire repository compares all codecs. The decode times
+//! exclude the [check of integers](#integers), which usually adds the time to encode.
 //!
 //! | format | small | encode | decode | large | encode | decode |
 //! |---|---:|---:|---:|---:|---:|---:|
@@ -55,6 +66,8 @@
 //! ```
 #![forbid(unsafe_code)]
 
+mod widths;
+
 use prost::{DecodeError, Message};
 use tellwire_proto::codec::{Codec, CodecFault};
 
@@ -76,8 +89,10 @@ impl<M: Message + Default> Codec<M> for Protobuf {
 
     fn decode(bytes: &[u8]) -> Result<M, CodecFault> {
         let mut remaining = bytes;
-        M::decode(&mut remaining)
-            .map_err(|error| to_fault(&error).at_byte(bytes.len() - remaining.len()))
+        let message = M::decode(&mut remaining)
+            .map_err(|error| to_fault(&error).at_byte(bytes.len() - remaining.len()))?;
+        widths::check(&message, bytes)?;
+        Ok(message)
     }
 }
 
