@@ -29,7 +29,6 @@ impl<const HASH: u64> Payment<HASH> {
     }
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "a fold passes its records by value")]
 fn add(sum: &mut u64, payment: Record<u64>) {
     *sum += payment.message;
 }
