@@ -9,12 +9,15 @@ import contextlib
 import os
 import sys
 import threading
+import warnings
 
 from shared import Text, Vector
 
 import tellwire
 
 mode, path = sys.argv[1:]
+# Python 3.12 and later warn of each fork in a process with threads.
+warnings.filterwarnings("ignore", "This process .* is multi-threaded", DeprecationWarning)
 
 
 def is_refused(ref: tellwire.Ref) -> bool:
