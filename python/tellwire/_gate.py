@@ -36,6 +36,8 @@ class Gate:
     ) -> None:
         """`variables` is the turn's own context, which no other turn sees."""
         self._variables = variables
+        self.run_step: Callable[..., Any] = _call
+        """Calls a `def` handler, or each step of an `async def` handler and of its tasks."""
         self._turn, self._entity, self._is_attempt = turn, entity, is_attempt
         self._runner: object = None
         """The task or the thread of the handler, while the handler is running."""
@@ -89,7 +91,7 @@ class Gate:
         self._variables.run(_current.set, self)
         try:
             checkpoint(self._turn)
-            return self._variables.run(function, *arguments)
+            return self.run_step(self._variables.run, function, *arguments)
         finally:
             self._runner = None
 
@@ -109,7 +111,8 @@ class Gate:
             if not is_open and not isinstance(error, GeneratorExit):
                 error = yield from self._hold(error, awaited).__await__()
             try:
-                awaited = call(coroutine.send if error is None else coroutine.throw, error)
+                run = _call if self._runner is None else self.run_step
+                awaited = run(call, coroutine.send if error is None else coroutine.throw, error)
             except StopIteration as stop:
                 return stop.value
             finally:
@@ -257,8 +260,8 @@ def check_attempt(turn: _native.Turn | None = None) -> None:
         raise asyncio.CancelledError(_INTERRUPTED)
 
 
-def _call(function: Callable[[Any], Any], argument: object) -> Any:
-    return function(argument)
+def _call(function: Callable[..., Any], *arguments: object) -> Any:
+    return function(*arguments)
 
 
 def current_runner() -> object:
