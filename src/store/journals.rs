@@ -9,8 +9,8 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use super::{RecordStamp, StoreError, StoredRecord};
-use crate::deterministic::{HashMap, watch};
+use super::{RecordStamp, Retention, StoreError, StoredRecord};
+use crate::deterministic::{HashMap, HashSet, watch};
 
 /// The journals of a store that are open in this process.
 #[derive(Default)]
@@ -32,6 +32,8 @@ struct Registry {
     tailed: HashMap<Arc<str>, Weak<TailedJournal>>,
     /// These entries have no guard. Like retention policies, they last until the store is closed.
     uses: HashMap<Arc<str>, JournalUse>,
+    /// The journals whose policy deletes records regardless of their followers.
+    expiring: HashSet<Arc<str>>,
 }
 
 /// The uses of a journal that exclude each other: a sync, or `Retention::UntilConfirmed`.
@@ -235,12 +237,24 @@ impl Journals {
         self.registry.lock().uses.get(journal).copied()
     }
 
-    /// Notes that a journal has a retention policy other than `UntilConfirmed`.
-    pub(crate) fn end_until_confirmed(&self, journal: &str) {
+    /// Notes the new retention policy of a journal.
+    pub(crate) fn note_retention(&self, journal: &Arc<str>, retention: Retention) {
         let mut registry = self.registry.lock();
-        if registry.uses.get(journal) == Some(&JournalUse::UntilConfirmed) {
+        if retention != Retention::UntilConfirmed
+            && registry.uses.get(journal) == Some(&JournalUse::UntilConfirmed)
+        {
             registry.uses.remove(journal);
         }
+        if matches!(retention, Retention::For(_) | Retention::Bytes(_)) {
+            registry.expiring.insert(Arc::clone(journal));
+        } else {
+            registry.expiring.remove(journal);
+        }
+    }
+
+    /// Returns whether this process deletes records of the journal that no snapshot includes.
+    pub(crate) fn is_expiring(&self, journal: &str) -> bool {
+        self.registry.lock().expiring.contains(journal)
     }
 
     /// Returns the journals that are open.

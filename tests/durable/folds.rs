@@ -24,9 +24,13 @@ impl<const HASH: u64> Payment<HASH> {
 
     /// Opens the journal on a node of the build with this hash.
     async fn journal(store: &Store) -> Journal<Self> {
-        let builder = Node::builder("Test").transport(InProcessNetwork::new()).codecs(Self::TABLE);
-        builder.listen("mem://node:1").start().await.unwrap().journal("payments", store).unwrap()
+        node_with(Self::TABLE).await.journal("payments", store).unwrap()
     }
+}
+
+async fn node_with(table: &'static [CodecEntry]) -> Node {
+    let builder = Node::builder("Test").transport(InProcessNetwork::new()).codecs(table);
+    builder.listen("mem://node:1").start().await.unwrap()
 }
 
 fn add(sum: &mut u64, payment: Record<u64>) {
@@ -116,6 +120,56 @@ async fn few_records_reach_the_snapshot_before_they_expire() {
     assert_eq!(payments.fold("sum", 0, add).state().await, Ok(&1_500));
     trim(&payments, Retention::Bytes(1), 5).await;
     assert_eq!(payments.fold("sum", 0, add).state().await, Ok(&1_500));
+}
+
+#[tokio::test]
+async fn snapshot_includes_every_applied_record_if_records_expire() {
+    let payments = payments(&Store::in_memory()).await;
+    payments.set_retention(Retention::Bytes(1 << 20)).await.unwrap();
+    let mut sum = payments.fold("sum", 0, add);
+    for payment in [400, 500, 600] {
+        payments.append(&payment).await.unwrap();
+        sum.state().await.unwrap();
+    }
+    trim(&payments, Retention::Bytes(1), 6).await;
+    assert_eq!(payments.fold("sum", 0, add).state().await, Ok(&2_100));
+}
+
+#[tokio::test]
+async fn fold_that_cannot_store_snapshots_fails_before_its_records_expire() {
+    #[derive(Serialize, Deserialize)]
+    struct Old {
+        cents: u64,
+        memo: String,
+    }
+    #[derive(Serialize, Deserialize)]
+    struct New {
+        cents: u64,
+    }
+    impl RemoteMessage for Old {
+        const MANIFEST: &'static str = "folds.v1.Pay";
+        type Codec = tellwire_json::Json;
+    }
+    const OLD: &[CodecEntry] = &[CodecEntry::new::<Old>(Origin::new(file!(), line!(), "folds"))];
+    impl RemoteMessage for New {
+        const MANIFEST: &'static str = Old::MANIFEST;
+        type Codec = tellwire_json::Json;
+    }
+    const NEW: &[CodecEntry] = &[CodecEntry::new::<New>(Origin::new(file!(), line!(), "folds"))];
+
+    let store = Store::in_memory();
+    let old = node_with(OLD).await.journal("payments", &store).unwrap();
+    old.append(&Old { cents: 1, memo: "tea".to_owned() }).await.unwrap();
+    drop(old);
+    let new = node_with(NEW).await.journal::<New>("payments", &store).unwrap();
+    let fold = || new.fold("sum", 0_u64, |sum, payment| *sum += payment.message.cents);
+    assert_eq!(fold().state().await, Ok(&1));
+    new.set_retention(Retention::Bytes(1 << 20)).await.unwrap();
+    let mut sum = fold();
+    for _ in 0..2 {
+        let error = sum.state().await.unwrap_err();
+        assert!(matches!(error, JournalError::UnknownFields { .. }), "{error}");
+    }
 }
 
 #[tokio::test]

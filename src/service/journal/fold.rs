@@ -124,14 +124,19 @@ where
     ///
     /// Returns [`JournalError`] if the store fails, if a record or the snapshot is unreadable, or
     /// if records are [gone](JournalError::Gone). The next call tries the same record again.
+    ///
+    /// With [`Retention::For`](super::Retention::For) or `Bytes`, each call that applies a record
+    /// also stores a snapshot, and fails if the state cannot be stored.
     pub async fn state(&mut self) -> Result<&S, JournalError> {
         match self.catch_up().await {
             // A fold of the same name may have stored a snapshot that includes the records.
             Err(JournalError::Gone { .. }) => self.catch_up().await?,
             result => result?,
         }
-        let is_aging = self.unsaved_since.is_some_and(|time| age_of(time) >= MAX_UNSAVED_AGE);
-        if is_aging || self.is_snapshot_due(SNAPSHOT_INTERVAL_BYTES) {
+        let is_at_risk = |time| self.is_expiring() || age_of(time) >= MAX_UNSAVED_AGE;
+        if self.unsaved_since.is_some_and(is_at_risk)
+            || self.is_snapshot_due(SNAPSHOT_INTERVAL_BYTES)
+        {
             self.save_snapshot().await?;
         }
         Ok(&self.state)
@@ -353,10 +358,18 @@ where
         }
     }
 
+    /// Returns whether retention may delete records that are not in the snapshot.
+    fn is_expiring(&self) -> bool {
+        self.journal.store.journals().is_expiring(&self.journal.name)
+    }
+
     async fn save_snapshot(&mut self) -> Result<(), JournalError> {
         let core = &self.journal.core;
         // The previous snapshot stays, so that a build with the newer type folds those records.
         if self.records.as_ref().is_some_and(Records::has_read_incompletely) {
+            if self.is_expiring() {
+                return Err(JournalError::UnknownFields { name: self.name.to_string() });
+            }
             let subject = Subject::new(SubjectKind::Message, format::wire_name(format::of::<M>()));
             core.diagnostics().report(Diagnostic::new(
                 Code::MessageFieldsDropped,
@@ -371,6 +384,9 @@ where
         let progress = (self.records.as_ref().map_or(0, Records::bytes), state.len() as u64);
         // The previous snapshot stays, and with it the records that the state is rebuilt from.
         if let Err(error) = check_round_trip(&self.state, codec, S::MANIFEST, &state) {
+            if self.is_expiring() {
+                return Err(error.into());
+            }
             let message = "a snapshot was not stored, because this build cannot decode it";
             core.diagnostics().report_unreadable(message, &error);
             (self.last_snapshot, self.unsaved_since) = (Some(progress), None);
@@ -422,8 +438,8 @@ async fn query<M, T: Send + 'static>(
 
 /// The maximum number of snapshots that an error lists.
 const MAX_CANDIDATES: usize = 16;
-/// The age of an applied record at which a snapshot is due, so that the snapshot of a quiet journal
-/// includes its records before they expire.
+/// The age of an applied record at which a snapshot is due. Another node, or a later call of
+/// `set_retention`, may let the record expire.
 const MAX_UNSAVED_AGE: Duration = Duration::from_secs(600);
 /// The minimum number of record bytes between two snapshots, once the fold has caught up.
 const SNAPSHOT_INTERVAL_BYTES: u64 = 64 << 10;

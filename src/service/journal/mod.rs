@@ -214,6 +214,16 @@ pub enum JournalError {
         /// The names of up to 16 snapshots that the fold can [adopt](Fold::adopt).
         adoptable: Vec<String>,
     },
+    /// A [`Fold`] stores no snapshots, because it has read fields or variants that this build does
+    /// not know, and the retention policy would delete the records that the state is rebuilt from.
+    #[error(
+        "the fold `{name}` has read records with unknown fields or variants, and so cannot store a \
+         snapshot before they expire; list removed fields in `ignore`, or deploy the newer build"
+    )]
+    UnknownFields {
+        /// The name of the fold.
+        name: String,
+    },
     /// The snapshot of a [`Fold`] cannot be decoded, and the state cannot be rebuilt because the
     /// first records are gone.
     #[error("the snapshot `{name}` cannot be decoded and the state cannot be rebuilt: {why}")]

@@ -37,17 +37,14 @@ pub(in crate::service::journal) async fn set_retention(
     journal: &Arc<str>,
     retention: Retention,
 ) -> Result<(), StoreError> {
-    let is_until_confirmed = retention == Retention::UntilConfirmed;
-    if is_until_confirmed
+    if retention == Retention::UntilConfirmed
         && (is_marked(core, store, journal).await?
             || !store.journals().claim(journal, JournalUse::UntilConfirmed))
     {
         return Err(conflict(journal));
     }
     store.write(vec![WriteOp::SetRetention { journal: Arc::clone(journal), retention }]).await?;
-    if !is_until_confirmed {
-        store.journals().end_until_confirmed(journal);
-    }
+    store.journals().note_retention(journal, retention);
     Ok(())
 }
 
