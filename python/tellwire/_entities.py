@@ -258,7 +258,7 @@ class EntityKind(HostedKind):
 class _TurnCall(Call):
     """A turn without a state, which is an attempt of a task."""
 
-    __slots__ = ("_kind", "_message", "_trace", "_turn")
+    __slots__ = ("_gate", "_kind", "_message", "_trace", "_turn")
 
     context: TurnContext
     context_type: type[TurnContext] = TaskContext
@@ -274,7 +274,7 @@ class _TurnCall(Call):
             function = tracing.within(enter, function, is_async=is_async)
         entity, is_attempt = (call.node, kind.kind.name, turn.key), kind.states is None
         self.variables = kind.variables.copy()
-        gate = Gate(turn, entity, self.variables, is_attempt=is_attempt)
+        gate = self._gate = Gate(turn, entity, self.variables, is_attempt=is_attempt)
         run: Callable[..., Any] = (
             partial(gate.run, kind.coroutines)
             if is_async
@@ -381,6 +381,7 @@ class _EntityCall(_TurnCall):
     def load(self, message: object) -> None:
         """Decode the state, and set the arguments."""
         self._watch = ClassWatch(self._kind.shared_attributes)
+        self._gate.run_step = self._watch.run
         states, stored = self._kind.states, self._turn.state
         is_new = self._is_new = stored == _NEW_ENTITY
         self._state = states.new() if is_new else states.decode(stored)
@@ -413,16 +414,9 @@ class _EntityCall(_TurnCall):
             changed = after
         is_checked = changed is not None or self._encoded != before
         values = call(states.check, self._state, before, self._encoded) if is_checked else []
-        if is_stream := self._commit(result, changed, values if changed else []):
-            self._watch = ClassWatch(self._kind.shared_attributes)
-        return is_stream
-
-    def fail(self, error: BaseException) -> None:
-        self._watch.undo()
-        super().fail(error)
+        return self._commit(result, changed, values if changed else [])
 
     def finish(self) -> None:
-        self._watch.check()
         if encode(self._state) != self._encoded:
             reject_late_change()
         super().finish()
