@@ -92,6 +92,66 @@ async fn failed_turn_of_custom_actor_discards_its_effects() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn failed_turn_never_drops_a_state_in_memory_that_cannot_be_decoded() {
+    /// A total that cannot be decoded if it is 13.
+    #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+    #[serde(try_from = "u64", into = "u64")]
+    struct Total(u64);
+    impl TryFrom<u64> for Total {
+        type Error = &'static str;
+
+        fn try_from(total: u64) -> Result<Self, Self::Error> {
+            if total == 13 { Err("unlucky") } else { Ok(Self(total)) }
+        }
+    }
+    impl From<Total> for u64 {
+        fn from(total: Total) -> Self {
+            total.0
+        }
+    }
+    tellwire::remote_messages! {
+        table TOTALS, codec = tellwire::codec::Bincode;
+        "turns.v1.Total" => Total,
+    }
+    fn add(total: &mut Total, cents: u64) -> Result<u64, BoxError> {
+        total.0 += cents;
+        if cents > 99 { Err(ERROR.into()) } else { Ok(total.0) }
+    }
+    struct Typed;
+    impl PersistentEntity for Typed {
+        const KIND: &'static str = "typed";
+        type State = Total;
+        type Message = u64;
+        type Reply = u64;
+        type Error = BoxError;
+
+        async fn handle(
+            &mut self,
+            total: &mut Total,
+            cents: u64,
+            _: &mut Context,
+        ) -> Result<u64, BoxError> {
+            add(total, cents)
+        }
+    }
+    let node = single_node().await;
+    let closure = async |total: &mut Total, cents: u64, cx: &mut Context| {
+        Ok::<_, BoxError>(cx.reply(&add(total, cents)?)?)
+    };
+    node.entities_with("closure", Total(0), closure).in_memory().start().unwrap();
+    node.entities_of(|_| Typed).in_memory().start().unwrap();
+    for (kind, expected) in [
+        ("closure", [Some(12), Some(13), None, Some(15)]),
+        ("typed", [Some(12), None, None, Some(14)]),
+    ] {
+        for (cents, expected) in [12, 1, 100, 2].into_iter().zip(expected) {
+            let total = node.entity(kind, KEY).ask::<u64, u64>(&cents, WAIT).await;
+            assert_eq!(total.ok(), expected, "{kind}, {cents}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn reply_to_a_tell_without_a_sender_does_not_roll_back() {
     let node = single_node().await;
     let add = async |total: &mut u64, cents: u64, cx: &mut Context| {

@@ -84,8 +84,9 @@ pub enum EntitiesError {
     /// The kind's store is a file, but another member hosts the kind with another store, or did so
     /// in an earlier run of this node.
     #[error(
-        "entity kind `{kind}` has another host with another store; stop hosting the kind on this \
-         node, or replace this node's file to make it the only host"
+        "entity kind `{kind}` has or had another host with another store; stop hosting the kind on \
+         this node, or, if that host is gone for good, run this node once as a single node, \
+         without seeds and a members file"
     )]
     SecondHost {
         /// The name of the kind.

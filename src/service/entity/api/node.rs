@@ -36,7 +36,7 @@ impl Node {
     ///
     /// Each message is a [turn](crate::entity::PersistentEntity#turns): if the closure returns an
     /// error or panics, the state and the effects are rolled back. To make that possible, each turn
-    /// encodes the state, so keep the state small.
+    /// encodes the state, or clones it in memory, so keep the state small.
     pub fn entities_with<S, M, F>(
         &self,
         kind: &str,

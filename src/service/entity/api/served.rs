@@ -83,7 +83,7 @@ impl Node {
         // The mutex avoids a `Sync` bound on the state.
         let initial = Mutex::new(initial);
         let factory = EntityFactory {
-            codec: Some(StateCodec::new(new, |actor| &actor.state, |actor| &mut actor.state)),
+            codec: Some(StateCodec::cloning(new, |actor| &actor.state, |actor| &mut actor.state)),
             hooks: Hooks::PerActivation {
                 is_active: |actor| actor.get::<Hosted<P, S>>().is_active,
                 deactivate: |actor| actor.get_mut::<Hosted<P, S>>().is_active = false,

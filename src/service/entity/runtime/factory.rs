@@ -74,7 +74,7 @@ impl EntityFactory {
         let template = Arc::clone(&initial);
         let new =
             move |state: S| Stateful::<S, F> { state, handler: template.lock().handler.clone() };
-        let codec = StateCodec::new(new, |actor| &actor.state, |actor| &mut actor.state);
+        let codec = StateCodec::cloning(new, |actor| &actor.state, |actor| &mut actor.state);
         Self { codec: Some(codec), ..Self::new::<M, _>(move |_| initial.lock().clone()) }
     }
 
@@ -120,6 +120,8 @@ pub(crate) struct StateCodec {
     pub(crate) check_stored: fn(&Core, &Encoded, &dyn Any) -> Result<(), DecodeError>,
     /// Replaces the state of an actor with an earlier state, and keeps the rest of the actor.
     pub(crate) restore: Box<Restore>,
+    /// Present if the state implements `Clone`.
+    pub(crate) cloner: Option<Box<dyn Cloner>>,
     /// Fails if a later build could misread a stored state without an error.
     pub(crate) check_format: fn() -> Result<(), CodecError>,
     /// Returns this build's format of the state, which is empty without a Rust type.
@@ -142,6 +144,31 @@ pub(crate) struct StateCodec {
     pub(crate) convert: Option<Box<super::conversion::Convert>>,
 }
 
+/// Saves and restores a state by cloning, which works even for a state that cannot be encoded.
+pub(crate) trait Cloner: Send + Sync {
+    fn save(&self, actor: &AnyActor) -> Box<dyn Any + Send>;
+    /// Puts back a result of [`save`](Self::save).
+    fn restore(&self, actor: &mut AnyActor, saved: Box<dyn Any + Send>);
+}
+
+/// The place of a state `S` in an actor `A`.
+struct StateField<A, S> {
+    state: fn(&A) -> &S,
+    state_mut: fn(&mut A) -> &mut S,
+}
+
+impl<A: 'static, S: Clone + Send + 'static> Cloner for StateField<A, S> {
+    fn save(&self, actor: &AnyActor) -> Box<dyn Any + Send> {
+        Box::new((self.state)(actor.get()).clone())
+    }
+
+    fn restore(&self, actor: &mut AnyActor, saved: Box<dyn Any + Send>) {
+        if let Ok(saved) = saved.downcast() {
+            *(self.state_mut)(actor.get_mut()) = *saved;
+        }
+    }
+}
+
 type StateOf = dyn (Fn(&AnyActor) -> &dyn Any) + Send + Sync;
 type Pack = dyn Fn(&AnyActor, &RemoteRef) -> Result<Encoded, TellError> + Send + Sync;
 type Unpack = dyn Fn(&Core, &Encoded) -> Result<AnyActor, DecodeError> + Send + Sync;
@@ -149,6 +176,16 @@ type EncodeStored = dyn Fn(&AnyActor, &Core) -> Result<Encoded, CodecError> + Se
 type Restore = dyn Fn(&mut AnyActor, &Core, &Encoded) -> Result<(), DecodeError> + Send + Sync;
 
 impl StateCodec {
+    /// Like [`new`](Self::new), for a state that a kind without a store can clone for a rollback.
+    pub(crate) fn cloning<S: RemoteMessage + Clone, A: Send + 'static>(
+        new: impl Fn(S) -> A + Send + Sync + 'static,
+        state: fn(&A) -> &S,
+        state_mut: fn(&mut A) -> &mut S,
+    ) -> Self {
+        let cloner = Box::new(StateField { state, state_mut });
+        Self { cloner: Some(cloner), ..Self::new(new, state, state_mut) }
+    }
+
     /// Creates the codec of actors that contain a state of type `S`.
     pub(crate) fn new<S: RemoteMessage, A: Send + 'static>(
         new: impl Fn(S) -> A + Send + Sync + 'static,
@@ -187,6 +224,7 @@ impl StateCodec {
             previous_state: |_| None,
             state_type: std::any::TypeId::of::<S>(),
             is_empty: size_of::<S>() == 0,
+            cloner: None,
             transcode: transcode::<S>,
             convert: None,
             wire_names: state_encodings::<S>().map(wire_name).collect(),

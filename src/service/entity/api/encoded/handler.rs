@@ -178,6 +178,7 @@ fn state_codec<H: EncodedEntity>(handler: &Arc<H>, initial: &Encoded) -> StateCo
         previous_state: |actor| Some(actor.get::<Hosted<H>>().previous.as_deref()? as &dyn Any),
         state_type: TypeId::of::<EncodedState>(),
         is_empty: false,
+        cloner: None,
         transcode: |_, _, _| None,
         convert: Some(converter(Arc::clone(handler))),
         wire_names: names.unwrap_or_else(|| vec![initial.wire_name.clone()]),

@@ -1,5 +1,6 @@
 //! Entity task: runs one turn after another until an active entity has no messages left.
 
+use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -32,6 +33,8 @@ pub(crate) struct Task {
     pub(crate) cached: Option<Cached>,
     /// The encoded state of `cached` before the current turn.
     pub(crate) snapshot: Option<Arc<Encoded>>,
+    /// The state before the current turn, in place of `snapshot`, if the kind clones its states.
+    pub(crate) clone: Option<Box<dyn Any + Send>>,
     /// The index values of `snapshot`, if this activation has stored or staged them.
     pub(crate) indexed: Option<Arc<IndexValues>>,
     /// The turns that have not been committed yet. For the shard, they are part of the running
@@ -96,6 +99,7 @@ impl Task {
             pass: local.pass,
             cached: None,
             snapshot: None,
+            clone: None,
             indexed: None,
             pipeline: None,
             absence: Absence::Unloaded,

@@ -1,9 +1,11 @@
 //! Turns: runs one handler, and commits or rolls back what it has done.
 //!
 //! A rollback restores the state from its encoding before the turn, which is also needed to detect
-//! whether the state has changed.
+//! whether the state has changed. A kind without a store uses a clone instead, if its state
+//! implements `Clone`.
 
 use std::future::{Future, pending};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 
@@ -18,10 +20,12 @@ use crate::node::actor::entity::Handled;
 use crate::node::actor::staged::{EntityHost, Failure, FinishedTurn};
 use crate::node::{Context, Envelope};
 use crate::service::entity::error::report;
+use crate::service::entity::runtime::EntityRuntime;
 use crate::service::entity::runtime::actor::BoxFuture;
 use crate::service::entity::runtime::dispatch::message::AnyMessage;
 use crate::service::entity::runtime::dispatch::shard::Cached;
 use crate::service::entity::runtime::dispatch::task::{Absence, Task};
+use crate::service::entity::runtime::factory::Cloner;
 use crate::service::entity::storage::collections::RowView;
 use crate::service::entity::storage::persistence::{IndexValues, PersistError, Writes};
 
@@ -83,6 +87,13 @@ impl Input {
     }
 }
 
+impl EntityRuntime {
+    /// Returns the cloner if turns roll back to a clone of the state.
+    fn cloner(&self) -> Option<&dyn Cloner> {
+        self.factory.codec.as_ref().filter(|_| self.store.is_none())?.cloner.as_deref()
+    }
+}
+
 impl Task {
     /// Runs a turn of an entity that has been activated.
     pub(crate) async fn turn(&mut self, cx: &mut Context, input: Input) -> TurnEnd {
@@ -111,7 +122,9 @@ impl Task {
     pub(crate) fn begin_turn(&mut self, consume: Option<Writes>) -> Option<OpenTurn> {
         let cached = self.cached.take()?;
         let runtime = &self.access.runtime;
-        if self.snapshot.is_none() {
+        if let Some(cloner) = runtime.cloner() {
+            self.clone = catch_unwind(AssertUnwindSafe(|| cloner.save(&cached.actor))).ok();
+        } else if self.snapshot.is_none() {
             let state = runtime.encode_state(&self.access.core, &cached.actor);
             self.snapshot = state.unwrap_or_default().map(Arc::new);
             self.indexed = self.stored_index_values(&cached);
@@ -210,7 +223,7 @@ impl Task {
     /// Restores the state after a refusal, and adds a reply that has to be stored. Returns the
     /// failure of either step.
     fn prepare_commit(
-        &self,
+        &mut self,
         cached: &mut Cached,
         finished: &FinishedTurn,
         consume: &mut Option<Writes>,
@@ -237,9 +250,8 @@ impl Task {
         if forgets {
             self.snapshot = None;
             change.state = Some(None);
-        } else if self.access.runtime.store.is_none() {
-            // Only a rollback needs the encoding, so the next turn makes it.
-            self.snapshot = None;
+        } else if self.access.runtime.cloner().is_some() {
+            self.clone = None;
         } else if !finished.is_refused {
             let is_required =
                 self.rows.as_ref().is_some_and(|rows| rows.needs_state(effects.ops()));
@@ -273,7 +285,7 @@ impl Task {
             return Ok(());
         };
         self.access.check_decodes(&state, &cached.actor)?;
-        if state.payload.len() > LARGE_STATE_BYTES {
+        if state.payload.len() > LARGE_STATE_BYTES && runtime.store.is_some() {
             let message = "a state exceeds 256 KiB, and each change writes all of it";
             let detail = format!("`{}` has {} bytes", OneLine(&entity.key), state.payload.len());
             report(core, &runtime.kind, Code::EntityStateLarge, message, detail);
@@ -311,8 +323,12 @@ impl Task {
         if self.restore(cached) { Ok(TurnEnd::Failed(failure)) } else { Err(failure) }
     }
 
-    /// Resets the state to the snapshot, and returns whether that has succeeded.
-    fn restore(&self, cached: &mut Cached) -> bool {
+    /// Resets the state to the clone or the snapshot, and returns whether that has succeeded.
+    fn restore(&mut self, cached: &mut Cached) -> bool {
+        if let Some((cloner, clone)) = self.access.runtime.cloner().zip(self.clone.take()) {
+            cloner.restore(&mut cached.actor, clone);
+            return true;
+        }
         let Some(codec) = &self.access.runtime.factory.codec else { return true };
         let restore = |state| (codec.restore)(&mut cached.actor, &self.access.core, state);
         self.snapshot.as_deref().map(restore).is_some_and(|restored| restored.is_ok())
@@ -364,22 +380,11 @@ impl Task {
         if let Some(mut cached) = self.cached.take() {
             let is_restored = is_kept && self.restore(&mut cached);
             self.cached = Some(cached);
-            if is_kept && !is_restored {
-                self.report_lost_state();
-            }
             if !is_restored {
                 self.stop_actor(Absence::Stopped).await;
             }
         }
         TurnEnd::Failed(failure)
-    }
-
-    fn report_lost_state(&self) {
-        let Access { runtime, core, entity, .. } = &self.access;
-        let message = "an in-memory state was dropped after a failed turn, because a rollback \
-            must encode and decode it";
-        let detail = format!("most recently `{}`", OneLine(&entity.key));
-        report(core, &runtime.kind, Code::EntityStateFailed, message, detail);
     }
 
     fn report_panic(&self, failure: Failure) -> Failure {
