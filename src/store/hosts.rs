@@ -5,6 +5,13 @@ use super::{Store, StoreError, WriteOp};
 use crate::address::Address;
 use crate::codec::format::layout_hash;
 
+/// Where a kind has been hosted at some time. A record is never removed.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum HostRecord {
+    Here,
+    Elsewhere,
+}
+
 impl Store {
     /// Returns whether the data outlives this process, but no other process can use it meanwhile.
     pub(crate) fn is_file(&self) -> bool {
@@ -21,21 +28,29 @@ impl Store {
         self.backend().identity().has_other_host(node)
     }
 
-    /// Queues a durable record that the states of a kind are in another store. Returns `false` if
-    /// the queue is full.
-    pub(crate) fn mark_hosted_elsewhere(&self, kind: &str) -> bool {
-        self.try_write(WriteOp::AddLayout(mark(kind)))
+    /// Queues a durable record about a kind. Returns `false` if the queue is full.
+    pub(crate) fn record_hosting(&self, kind: &str, record: HostRecord) -> bool {
+        self.try_write(WriteOp::AddLayout(record.layout(kind)))
     }
 
-    /// Returns whether the store has that record. May block.
-    pub(crate) fn is_hosted_elsewhere(&self, kind: &str) -> Result<bool, StoreError> {
-        Ok(self.backend().about(&StoredLayout::name(mark(kind).hash))?.is_some())
+    /// Returns whether the store has a record about a kind. May block.
+    pub(crate) fn has_hosting_record(
+        &self,
+        kind: &str,
+        record: HostRecord,
+    ) -> Result<bool, StoreError> {
+        Ok(self.backend().about(&StoredLayout::name(record.layout(kind).hash))?.is_some())
     }
 }
 
-/// Returns the record as a layout that no value uses, which every release keeps and ignores. The
-/// text must therefore never change.
-fn mark(kind: &str) -> StoredLayout {
-    let text = format!("hosted elsewhere {kind}");
-    StoredLayout { hash: layout_hash(&text), text: text.into() }
+impl HostRecord {
+    /// Returns the record as a layout that no value uses, which every release keeps and ignores.
+    /// The text must therefore never change.
+    fn layout(self, kind: &str) -> StoredLayout {
+        let text = match self {
+            Self::Here => format!("hosted here {kind}"),
+            Self::Elsewhere => format!("hosted elsewhere {kind}"),
+        };
+        StoredLayout { hash: layout_hash(&text), text: text.into() }
+    }
 }

@@ -24,7 +24,7 @@ mod delta;
 pub(crate) mod directory;
 mod entities;
 mod health;
-mod hosts;
+pub(crate) mod hosts;
 pub(crate) mod id_types;
 mod identity;
 pub(crate) mod indexes;

@@ -104,6 +104,53 @@ async fn nodes_of_one_process_share_a_file_without_a_declaration() {
     assert_eq!(add(&network.node(2).unwrap(), 500).await, Some(500));
 }
 
+/// Starts `store` as a second host beside another host, and then stops both.
+async fn meet_another_host(store: &Store) {
+    let network = seeded(2).await;
+    let nodes = network.nodes();
+    super::settle(&[host(&nodes[0], &Store::in_memory(), Role::OnlyHost).unwrap()], &[16]).await;
+    assert_eq!(add(&nodes[1], 1).await, Some(1));
+    host(&nodes[1], store, Role::OnlyHost).unwrap_err();
+    stop(&network, store).await;
+}
+
+/// Stops all nodes, and waits for the writes that they have queued in a store.
+async fn stop(network: &Network, store: &Store) {
+    for node in network.nodes() {
+        node.shutdown(WAIT).await;
+    }
+    let node = crate::fixtures::single_node().await;
+    node.journal::<u64>("barrier", store).unwrap().append(&0).await.unwrap();
+}
+
+/// Runs the kind in a cluster of `size` nodes, without storing a state.
+async fn run_without_states(size: usize, store: &Store) -> Result<(), EntitiesError> {
+    let network = seeded(size).await;
+    super::settle(&[host(&network.node(0).unwrap(), store, Role::OnlyHost)?], &[16]).await;
+    sleep(WAIT).await;
+    stop(&network, store).await;
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn second_host_becomes_the_host_by_running_alone_once() {
+    let folder = tempfile::tempdir().unwrap();
+    let [store, ..] = files(folder.path());
+    meet_another_host(&store).await;
+    assert!(matches!(run_without_states(2, &store).await, Err(EntitiesError::SecondHost { .. })));
+    run_without_states(1, &store).await.unwrap();
+    run_without_states(2, &store).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn host_without_states_is_refused_only_while_another_host_runs() {
+    let folder = tempfile::tempdir().unwrap();
+    let [store, ..] = files(folder.path());
+    run_without_states(2, &store).await.unwrap();
+    meet_another_host(&store).await;
+    run_without_states(2, &store).await.unwrap();
+}
+
 #[tokio::test(start_paused = true)]
 async fn second_host_is_refused_also_after_a_restart_in_another_order() {
     let folder = tempfile::tempdir().unwrap();
@@ -116,13 +163,8 @@ async fn second_host_is_refused_also_after_a_restart_in_another_order() {
     assert_eq!(add(&nodes[2], 500).await, Some(500));
     let owner = early.iter().position(|host| !host.shards().is_empty()).unwrap();
     assert_eq!(host(&nodes[2], &stores[2], Role::OnlyHost).unwrap_err(), refusal);
-    for node in &nodes {
-        node.shutdown(WAIT).await;
-    }
     for store in &stores {
-        // A later write waits for the writes that are queued.
-        let node = crate::fixtures::single_node().await;
-        node.journal::<u64>("barrier", store).unwrap().append(&0).await.unwrap();
+        stop(&network, store).await;
     }
 
     let network = seeded(3).await;

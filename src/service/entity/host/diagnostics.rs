@@ -11,7 +11,6 @@ use crate::node::clock::now;
 use crate::node::cluster::Cluster;
 use crate::node::core::Core;
 use crate::node::hooks;
-use crate::service::entity::error::EntitiesError;
 use crate::service::entity::routing::members::Members;
 use crate::service::entity::routing::routing_table::FileStore;
 use crate::service::group::service::INTERNAL_SINGLETON_PREFIX;
@@ -88,8 +87,7 @@ impl Kind {
 
     /// Reports the nodes that run no entities of this kind, or cannot use their states.
     pub(crate) fn host_problems(&self, core: &Core) -> Vec<Diagnostic> {
-        if self.file_host().is_some_and(|host| host.lacks_declaration()) {
-            let error = EntitiesError::NotOnlyHost { kind: self.name.to_string() };
+        if let Some(error) = self.file_host().and_then(|host| host.refusal(&self.name)) {
             let message = format!("{} hosts no entities", core.address());
             return vec![self.problem(Code::EntityHostMismatch, message).with_detail(error)];
         }

@@ -31,12 +31,15 @@ impl Kind {
         if hosted.has_file && !self.is_synchronized(core, hosting) {
             return;
         }
-        if let Some(file_host) = self.file_host().filter(|host| host.lacks_declaration()) {
-            hosting.machine.withdraw();
-            return file_host.warn_of_missing_declaration(&self.name);
-        }
         let local_store = hosted.offer.store;
         let has_shards = !hosting.machine.stays().is_empty();
+        match self.file_host() {
+            Some(file_host) if !file_host.may_host(&self.name) => {
+                return hosting.machine.withdraw();
+            }
+            Some(file_host) if has_shards => file_host.notice_shards(&self.name),
+            _ => {}
+        }
         self.has_used_file.fetch_or(has_shards && hosted.has_file, Ordering::Relaxed);
         let file = self.property::<FileStore>();
         let had_file = file.as_ref().is_some_and(|file| file.node == *core.address());
