@@ -262,6 +262,9 @@ def _keys_type(shape: Shape, ancestors: tuple[Record, ...]) -> Any:
                 forbid_unknown_fields=True,
             )
         )
+    if positions := [at for at in shape.inside if isinstance(at, int)]:
+        shapes = [shape.inside.get(at, Shape()) for at in range(max(positions) + 1)]
+        members.append(tuple[tuple(_keys_type(each, ancestors) for each in shapes)])  # type: ignore[misc]
     if items := shape.inside.get("items"):
         members.append(list[_keys_type(items, ancestors)])  # type: ignore[misc]
     if (values := shape.inside.get("values")) and not any(shape.part("keys").nearest_records()):

@@ -14,13 +14,13 @@ from tellwire._formats import is_pydantic
 
 @dataclass(eq=False)
 class Shape:
-    """What may occur at one place of a tree. The members of a union or a tuple are merged."""
+    """What may occur at one place of a tree. The members of a union are merged."""
 
     records: list[Record] = field(default_factory=list)
-    inside: dict[str, Shape] = field(default_factory=dict)
-    """The shapes of the `items` of an array, and of the `keys` and `values` of a map."""
+    inside: dict[str | int, Shape] = field(default_factory=dict)
+    """The shapes of a list's `items`, a map's `keys` and `values`, and a tuple's positions."""
 
-    def part(self, name: str) -> Shape:
+    def part(self, name: str | int) -> Shape:
         """Return an entry of `inside`, which is added if necessary."""
         return self.inside.setdefault(name, Shape())
 
@@ -104,11 +104,13 @@ class Layout:
                     if isinstance(value, _NESTING) and (name := record.field_of(key)):
                         pending.append((record.fields[name], value))
             elif isinstance(part, _NESTING):
-                inside: dict[str, Any] = {"items": part}
+                inside: dict[str | int, Any] = {"items": part}
                 if isinstance(part, dict):
                     inside = {"keys": part, "values": part.values()}
-                for name, values in inside.items():
-                    if (inner := shape.inside.get(name)) and any(inner.nearest_records()):
+                else:
+                    inside |= {at: part[at : at + 1] for at in shape.inside if isinstance(at, int)}
+                for place, values in inside.items():
+                    if (inner := shape.inside.get(place)) and any(inner.nearest_records()):
                         pending += [(inner, value) for value in values]
 
     def _new_record(self, shape: Shape, source: object, cls: Any) -> Record | None:
@@ -130,10 +132,14 @@ class Layout:
             cls = typing.get_origin(info.cls) or info.cls
             self.classes.add(cls)
             if isinstance(info, inspect.NamedTupleType) or getattr(info, "array_like", False):
-                for each in info.fields:
-                    self._add_type(shape.part("items"), each.type, ancestors)
+                for at, each in enumerate(
+                    info.fields, 1 if getattr(info, "tag_field", None) else 0
+                ):
+                    self._add_type(shape.part(at), each.type, ancestors)
             elif record := self._new_record(shape, info, cls):
                 self._add_fields(record, info)
+        for at, part in enumerate(getattr(info, "item_types", ())):
+            self._add_type(shape.part(at), part, ancestors)
         for attribute, name in _TYPE_PARTS.items():
             parts = getattr(info, attribute, ())
             for part in parts if isinstance(parts, tuple) else (parts,):
@@ -162,8 +168,10 @@ class Layout:
         if schema.get("type") in ("model-fields", "dataclass-args", "typed-dict"):
             if record := self._new_record(shape, schema, cls):
                 self._add_schema_fields(record, schema["fields"])
-        elif schema.get("type") == "named-tuple":
-            self._add_schema(shape.part("items"), schema["fields"], refs, cls)
+        elif schema.get("type") in ("tuple", "named-tuple") and "variadic_item_index" not in schema:
+            for at, part in enumerate(schema.get("fields") or schema.get("items_schema", ())):
+                self._add_schema(shape.part(at), part, refs, cls)
+            return
         for key, name in _SCHEMA_PARTS.items():
             if part := schema.get(key):
                 is_tagged = key == "choices" and isinstance(part, dict)
@@ -206,7 +214,6 @@ _TYPE_PARTS = {
     "type": "",
     "types": "",
     "item_type": "items",
-    "item_types": "items",
     "key_type": "keys",
     "value_type": "values",
 }

@@ -144,6 +144,16 @@ def test_aliases_apply_at_any_depth_and_come_with_a_declared_class(make):
     assert decode(cart, tree).lines == {"qty": [line(count=2)]}
 
 
+def test_each_position_of_a_tuple_has_its_own_class(make):
+    account = make("Account", balance=(int, 0))
+    cls = make("Pair", pair=(tuple[dict[str, int], account] | None, None))
+    tree, aliases = {"pair": [{"cents": 1}, {"cents": 500}]}, {"pair.cents": "balance"}
+    with pytest.raises(tellwire.MessageError, match=r"unknown field `pair\.cents`"):
+        decode(cls, tree)
+    assert decode(cls, tree, aliases=aliases).pair == ({"cents": 1}, account(balance=500))
+    assert decode(cls, {"pair": [{}, {"balance": 1}]}).pair[1].balance == 1
+
+
 def test_value_under_both_names_is_refused_unless_the_old_name_is_ignored(make):
     cls, aliases = make("Account", balance=(int, 0)), {"cents": "balance"}
     with pytest.raises(tellwire.MessageError, match="both `balance` and its alias"):
