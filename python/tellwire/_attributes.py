@@ -6,12 +6,15 @@ import dataclasses
 import functools
 import inspect
 import threading
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from typing import Any, NamedTuple
 from weakref import WeakSet
 
 from tellwire._errors import MessageError
 from tellwire._formats import first_difference
+from tellwire._lost_changes import load_without
 from tellwire._parts import Group, attribute_names, groups_of, is_flat
 from tellwire._snapshots import ClassAttributes, Snapshot, is_equal
 
@@ -19,8 +22,9 @@ from tellwire._snapshots import ClassAttributes, Snapshot, is_equal
 class SharedAttributes:
     """The class attributes and the default values of one class, which all entities share.
 
-    Between turns, the program may change them. A change during several turns fails them all,
-    because it is unknown which turn has made the change, and which turns have read it.
+    The program may change them while no handler is executing. A change during several handlers
+    fails them all, because it is unknown which thread has made the change. For the same reason,
+    the change to a `ClassVar` is not undone: the program has declared that attribute as shared.
     """
 
     def __init__(self, cls: type) -> None:
@@ -36,12 +40,22 @@ class SharedAttributes:
             self._watches.add(watch)
 
     def end(self, watch: ClassWatch) -> None:
-        """Undo any change, and report it to all running turns."""
+        """Undo any change, and report it to all turns whose handlers are executing."""
         with self._lock:
-            if self._snapshot.has_changed() and (name := self._snapshot.restore()):
+            if self._snapshot.has_changed():
+                name = self._snapshot.restore(self._class_variables())
+                self._snapshot = self._take_snapshot()
                 for each in self._watches:
-                    each.changed = name
+                    each.changed = each.changed or name
             self._watches.discard(watch)
+
+    def _class_variables(self) -> set[str]:
+        names: set[str] = set()
+        for base in self._cls.__mro__:
+            with suppress(NameError):
+                hints = inspect.get_annotations(base)
+                names.update(name for name, hint in hints.items() if "ClassVar" in str(hint))
+        return {f"{self._cls.__name__}.{name}" for name in names}
 
     def _take_snapshot(self) -> Snapshot:
         cls: Any = self._cls
@@ -59,18 +73,19 @@ class ClassWatch:
     def __init__(self, classes: list[SharedAttributes]) -> None:
         self.changed: str | None = None
         self._classes = classes
-        for each in classes:
-            each.begin(self)
 
-    def undo(self) -> None:
-        """Stop watching, and undo the changes."""
-        classes, self._classes = self._classes, []
-        for each in classes:
-            each.end(self)
+    def run(self, function: Callable[..., Any], *arguments: object) -> Any:
+        """Call a handler, or one step of a coroutine, and undo its changes to the classes."""
+        for each in self._classes:
+            each.begin(self)
+        try:
+            return function(*arguments)
+        finally:
+            for each in self._classes:
+                each.end(self)
 
     def check(self) -> None:
-        """Call `undo`, and raise `MessageError` if there was a change."""
-        self.undo()
+        """Raise `MessageError` if there was a change."""
         if self.changed:
             raise MessageError(
                 f"{self.changed} has changed during the turn, but belongs to the class, so all "
@@ -124,7 +139,9 @@ class UndeclaredAttributes:
                     records = [it for each in reload() if each.cls is key[0] for it in each.values]
                     columns[key] = [getattr(each, name, _ABSENT) for each in records]
                 is_new = before is None and name not in dir(group.cls)
-                if _is_lost(value, columns[key], is_new=is_new):
+                if is_new and _may_be_derived(record, name, value, columns[key]):
+                    continue
+                if _is_lost(value, columns[key]):
                     raise MessageError(
                         f"{group.cls.__name__}.{name} is not a field, so its change would be lost; "
                         "declare a field with an annotation, or use `functools.cached_property`"
@@ -156,14 +173,28 @@ def _is_unchanged(before: _Loaded, value: object) -> bool:
     return is_equal(before.value, value)
 
 
-def _is_lost(value: object, loaded: list[object], *, is_new: bool) -> bool:
-    """Return whether no record of the class has this value after a load.
+def _may_be_derived(record: Any, name: str, value: object, loaded: list[object]) -> bool:
+    """Return whether a hook may have computed this attribute of a record that is new.
 
-    A hook may have computed the attribute of a record that the turn has created, before the turn
-    changed the fields. Such an attribute is lost only if it loads empty.
+    The turn may then have changed only the fields. `loaded` has the values after a load.
     """
-    if is_new and not all(map(_is_empty, loaded)):
+    if all(each is _ABSENT for each in loaded):
         return False
+    if isinstance(value, (dict, list, set, deque)):
+        return not all(map(_is_empty, loaded))
+    if name in getattr(type(record), "__private_attributes__", ()):
+        has_hook = hasattr(type(record).model_post_init, "__wrapped__")
+        if has_hook or type(record).__pydantic_decorators__.model_validators:
+            return True
+        constant = type(record).__private_attributes__[name].default
+    else:
+        probe = load_without(record, attribute_names(type(record)) or (), removed=name)
+        constant = getattr(probe, name, _ABSENT)
+    return not all(is_equal(constant, each) for each in loaded)
+
+
+def _is_lost(value: object, loaded: list[object]) -> bool:
+    """Return whether no record of the class has this value after a load."""
     if any(is_equal(value, each) for each in loaded) or not loaded:
         return False
     return is_flat(value) or all(first_difference(value, each, "value") for each in loaded)

@@ -14,7 +14,7 @@ from __future__ import annotations
 import copy
 import dataclasses
 from collections import Counter, defaultdict
-from collections.abc import Callable, Hashable, Iterator
+from collections.abc import Callable, Container, Hashable, Iterator
 from contextlib import suppress
 from typing import Any, NamedTuple, NoReturn
 
@@ -139,19 +139,32 @@ class _Untouchable:
     __class__ = property(_fail)
 
 
-def _is_reset(record: Any, name: str) -> bool:
-    """Return whether a record's hook sets a field to its initial value without looking at it."""
+def load_without(record: Any, fields: Container[str], removed: str | None = None) -> Any:
+    """Return a copy of a record on which its hook has run, up to the first use of `fields`.
+
+    The copy starts without the attribute `removed`. The result is `None` if there is no hook.
+    """
     hook = getattr(type(record), "__post_init__", None)
     if (hook := hook or getattr(type(record), "__attrs_post_init__", None)) is None:
-        return False
+        return None
     assign = structs.force_setattr if isinstance(record, Struct) else object.__setattr__
+    probe = None
     with suppress(Exception):
-        probe, untouchable = copy.copy(record), _Untouchable()
-        for each in field_names(record).values():
-            assign(probe, each, untouchable if each == name else copy.copy(getattr(record, each)))
+        probe = copy.copy(record)
+        attributes = getattr(probe, "__dict__", {})
+        attributes.pop(removed, None)
+        for name in field_names(record).values():
+            part = _Untouchable() if name in fields else copy.copy(getattr(record, name))
+            assign(probe, name, part)
         hook(probe)
-        value = getattr(probe, name)
-        return value is not untouchable and (not value or value == getattr(type(record)(), name))
+    return probe
+
+
+def _is_reset(record: Any, name: str) -> bool:
+    """Return whether a record's hook sets a field to its initial value without looking at it."""
+    with suppress(Exception):
+        value = getattr(load_without(record, [name]), name)
+        return not value or bool(value == getattr(type(record)(), name))
     return False
 
 

@@ -39,18 +39,20 @@ class Snapshot:
         """Return whether any object differs from its copy."""
         return not is_equal(self._views, self._copies)
 
-    def restore(self) -> str | None:
-        """Undo all changes in place, and return the name of a value that had changed."""
+    def restore(self, kept: Container[str]) -> str | None:
+        """Undo the changes in place, except to the values in `kept`, and name a changed value."""
         changed = None
         for name, view, copy in zip(self._names, self._views, self._copies, strict=True):
             if is_equal(view, copy):
                 continue
             if isinstance(view, Attributes):
-                changed = view.name_of(view.restore(copy), name)
-                continue
-            changed, target = name, view.table if isinstance(view, _Defaults) else view
-            target.clear()
-            (target.update if isinstance(target, (dict, set)) else target.extend)(copy)
+                for attribute in view.changes_since(copy):
+                    if (changed := view.name_of(attribute, name)) not in kept:
+                        view.restore(attribute, copy)
+            elif (changed := name) not in kept:
+                target = view.table if isinstance(view, _Defaults) else view
+                target.clear()
+                (target.update if isinstance(target, (dict, set)) else target.extend)(copy)
         return changed
 
 
@@ -69,15 +71,18 @@ class Attributes:
         """Return the name to report for an attribute, if the owner's name is `name`."""
         return name
 
-    def restore(self, copy: dict[str, Any]) -> str:
-        """Undo the changes since `copy`, and return the name of a changed attribute."""
-        current, changed = self.copy(), ""
-        for changed in current.keys() - copy.keys():
-            delattr(self._owner, changed)
-        for name, value in copy.items():
-            if name not in current or not is_equal(current[name], value):
-                setattr(self._owner, changed := name, value)
-        return changed
+    def changes_since(self, copy: dict[str, Any]) -> list[str]:
+        """Return the attributes that differ from an earlier copy."""
+        current = self.copy()
+        changed = [name for name in current if not is_equal(current[name], copy.get(name))]
+        return sorted(set(changed) | (current.keys() ^ copy.keys()))
+
+    def restore(self, attribute: str, copy: dict[str, Any]) -> None:
+        """Give an attribute the value that it has in an earlier copy."""
+        if attribute in copy:
+            setattr(self._owner, attribute, copy[attribute])
+        else:
+            delattr(self._owner, attribute)
 
     def __eq__(self, other: object) -> bool:
         return self.copy() == other

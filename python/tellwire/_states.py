@@ -174,10 +174,7 @@ class StoredClass:
         unknown = UnknownFields(value, before if is_upgraded else stored, before)
         objects.add(unknown)
         watch = ClassWatch(self.shared_attributes)
-        try:
-            result = change(value)
-        finally:
-            watch.undo()
+        result = watch.run(change, value)
         watch.check()
         if inspect.iscoroutine(result):
             result.close()

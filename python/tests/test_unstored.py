@@ -1,11 +1,14 @@
 """A turn fails if it changes something that the store would not keep."""
 
+# ruff: noqa: RUF012
+
 import asyncio
 import collections
 import dataclasses
 import functools
 import logging
 import threading
+from contextlib import nullcontext
 from datetime import datetime, time, timedelta, timezone
 from typing import Any, ClassVar
 from zoneinfo import ZoneInfo
@@ -34,7 +37,7 @@ def add_item(state) -> None:
     state.items.append("tea")
 
 
-@pytest.mark.parametrize("base", [object, msgspec.Struct, pydantic.BaseModel])
+@pytest.mark.parametrize("base", [object, msgspec.Struct])
 @pytest.mark.parametrize(
     "change",
     [
@@ -48,14 +51,25 @@ def add_item(state) -> None:
 async def test_change_to_a_class_attribute_fails_and_is_undone(kind, base, change):
     class Cart(base):
         visits: int = 0
-        items: ClassVar = []
-        nested: ClassVar = {"a": set()}
-        by_user: ClassVar = collections.defaultdict(list)
+        items = []
+        nested = {"a": set()}
+        by_user = collections.defaultdict(list)
 
     with pytest.raises(tellwire.ActorFailed, match="belongs to the class"):
         await kind.run(Cart, change)
     assert (Cart.items, Cart.nested, Cart.by_user) == ([], {"a": set()}, {})
     assert not hasattr(Cart, "added")
+
+
+@pytest.mark.parametrize("base", [object, pydantic.BaseModel])
+async def test_change_to_a_class_variable_fails_but_stays(kind, base):
+    class Cart(base):
+        visits: int = 0
+        items: ClassVar[list[str]] = []
+
+    with pytest.raises(tellwire.ActorFailed, match="belongs to the class"):
+        await kind.run(Cart, add_item)
+    assert Cart.items == ["tea"]
 
 
 async def test_change_to_a_shared_default_fails(kind):
@@ -71,7 +85,7 @@ async def test_change_to_a_shared_default_fails(kind):
 
 async def test_failed_turn_leaves_no_change_in_an_inherited_attribute(kind):
     class Base:
-        items: ClassVar = []
+        items = []
 
     class Cart(Base):
         visits: int = 0
@@ -81,32 +95,34 @@ async def test_failed_turn_leaves_no_change_in_an_inherited_attribute(kind):
     assert Base.items == []
 
 
-async def test_overlapping_turns_both_fail_if_one_changes_the_class():
+async def test_change_to_the_class_fails_only_the_turn_that_has_made_it():
     @tellwire.message("unstored.v1.Cart")
     class Cart:
         visits: int = 0
-        items: ClassVar = []
+        items = []
 
-    node, has_added, may_end = tellwire.Node("Shop"), asyncio.Event(), asyncio.Event()
+    node, is_waiting, may_end = tellwire.Node("Shop"), asyncio.Event(), asyncio.Event()
+
+    async def add(state: Cart) -> None:
+        add_item(state)
 
     @node.entities("cart", store=False)
     async def cart(state: Cart, _: Step, cx: tellwire.EntityContext) -> list[str]:
         if cx.key == "ada":
-            add_item(state)
-            has_added.set()
+            await asyncio.gather(add(state))
+        else:
+            is_waiting.set()
             await may_end.wait()
         return list(state.items)
 
     async with node:
-        ada = asyncio.ensure_future(node.entity(cart, "ada").ask(Step(), timeout=30))
-        await has_added.wait()
+        bob = asyncio.ensure_future(node.entity(cart, "bob").ask(Step(), timeout=30))
+        await is_waiting.wait()
+        Cart.items.append("refreshed")
         with pytest.raises(tellwire.ActorFailed, match=r"Cart\.items"):
-            await node.entity(cart, "bob").ask(Step(), timeout=30)
+            await node.entity(cart, "ada").ask(Step(), timeout=30)
         may_end.set()
-        with pytest.raises(tellwire.ActorFailed, match=r"Cart\.items"):
-            await ada
-        Cart.items = ["set between turns"]
-        assert await node.entity(cart, "bob").ask(Step(), timeout=30) == Cart.items
+        assert await bob == Cart.items == ["refreshed"]
 
 
 @dataclasses.dataclass
@@ -176,6 +192,47 @@ async def test_assignment_that_the_next_load_would_lose_fails_its_turn(kind, nam
 
     with pytest.raises(tellwire.ActorFailed, match=rf"State\.{name}"):
         await kind.run(Order, assign(**{name: "paid"}))
+
+
+@dataclasses.dataclass
+class Priced:
+    count: int = 1
+
+    def __post_init__(self) -> None:
+        self._status = "new"
+        self._total = 5 * self.count
+
+
+class PricedModel(pydantic.BaseModel):
+    count: int = 1
+    _total: int = 0
+
+    def model_post_init(self, _) -> None:
+        self._total = 5 * self.count
+
+
+class Tracked(pydantic.BaseModel):
+    _status: str = "new"
+
+
+@pytest.mark.parametrize(
+    ("cls", "change", "is_lost"),
+    [
+        (Priced, assign(count=0), False),
+        (PricedModel, assign(count=0), False),
+        (Priced, assign(_status="paid"), True),
+        (Tracked, assign(_status="paid"), True),
+    ],
+)
+async def test_attribute_of_a_new_record_is_lost_unless_it_is_derived(kind, cls, change, is_lost):
+    make = make_struct if cls is Priced else pydantic.create_model
+
+    def add(state):
+        state.lines.append(cls())
+        change(state.lines[0])
+
+    with pytest.raises(tellwire.ActorFailed, match="_status") if is_lost else nullcontext():
+        await kind.run(make("State", lines=(list[cls], [])), add)
 
 
 async def test_constants_caches_and_derived_attributes_are_accepted(kind, caplog):
