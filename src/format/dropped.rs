@@ -23,10 +23,9 @@ impl MessageCheck {
         check.0(entry).map(|_| check)
     }
 
-    /// Checks the message that `entry` has just decoded.
+    /// Checks a message of which the type may have skipped a field.
     pub(crate) fn apply(self, entry: &CodecEntry, bytes: &[u8]) -> Result<(), Box<CodecFault>> {
-        let check = take_skipped().then(|| self.0(entry)).flatten();
-        match check.map(|check| check.apply(bytes)) {
+        match self.0(entry).map(|check| check.apply(bytes)) {
             Some(Err(DecodeError::Codec(error))) => Err(Box::new(error.fault().clone())),
             _ => Ok(()),
         }

@@ -160,6 +160,8 @@ pub struct Guard {
     exceeded: Cell<Option<Limit>>,
     /// The location at which decoding failed.
     location: Cell<Option<ErrorLocation>>,
+    /// The names of the enum whose variant is read next.
+    variants: Cell<&'static [&'static str]>,
 }
 
 /// The limit that a decoding exceeded.
@@ -188,6 +190,7 @@ impl Guard {
             reserved: Cell::new(0),
             exceeded: Cell::new(None),
             location: Cell::new(None),
+            variants: Cell::new(&[]),
         }
     }
 
@@ -389,6 +392,9 @@ macro_rules! forward_named {
             self, name: &'static str, parts: &'static [&'static str], visitor: V
         ) -> Result<V::Value, D::Error> {
             let Self { inner, level } = self;
+            if $shape == OPEN {
+                level.guard.variants.set(parts);
+            }
             let value = inner.$method(name, parts, GuardedVisitor::<V, $shape> { visitor, level });
             value.map_err(|error| level.guard.record_container(error, name, parts))
         }
@@ -474,6 +480,7 @@ macro_rules! forward_text {
         fn $method<E: Error>(self, value: $type) -> Result<V::Value, E> {
             if SHAPE == NAME {
                 ignored::report_name(value.as_ref(), self.level.remaining);
+                ignored::report_variant(value.as_ref(), self.level.guard.variants.take());
             }
             self.visitor.$method(value)
         }

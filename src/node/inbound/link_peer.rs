@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use crate::address::UniqueAddress;
 use crate::association::LinkId;
-use crate::codec::{CodecRegistry, DecodeError};
+use crate::codec::{CodecRegistry, DecodeError, FRAMED};
 use crate::deterministic::HashMap;
 use crate::event::SchemaMismatch;
-use crate::format::Described;
+use crate::format::{Described, Description};
 use crate::frame::{FrameFault, deadline, reply_formats, reply_limit, trace};
 use crate::node::core::Core;
 use crate::node::inbound::descriptions::Descriptions;
 use crate::node::inbound::routes::RouteKey;
 use crate::node::mailbox::Envelope;
 use crate::node::mailbox::rejected::{Rejected, RejectedTell};
-use crate::node::mailbox::route::{AuthorizedRoute, ConvertingRoute};
+use crate::node::mailbox::route::{AuthorizedRoute, ConvertingRoute, Route};
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::peer::reply_to::{Deadline, ReplyTo};
 use crate::node::peer::{Gate, Peer};
@@ -94,11 +94,20 @@ impl LinkPeer {
     ) -> Result<AuthorizedRoute, DeliverError> {
         let codec = core.codec(target, wire_name);
         let mut grant = core.route(target, codec, &self.peer)?;
-        if let Some((described, codec)) = described.zip(codec) {
-            if let Some(conversion) = described.conversion(codec).map_err(unreadable)? {
-                let route = ConvertingRoute::new(grant.route, described.description, conversion);
-                grant.route = Box::new(route);
+        let Some(codec) = codec else { return Ok(grant) };
+        let has_names = matches!(codec.codec(), "json" | "messagepack" | "cbor" | FRAMED);
+        let conversion =
+            described.map(|it| it.conversion(codec)).transpose().map_err(unreadable)?;
+        if let Some((described, conversion)) = described.zip(conversion.flatten()) {
+            let mut route = ConvertingRoute::new(grant.route, described.description, conversion);
+            if has_names {
+                route.keep_originals(Arc::clone(described.description));
             }
+            grant.route = Box::new(route);
+        } else if has_names {
+            let description = described.map(|it| Arc::clone(it.description));
+            let bare = || Arc::new(Description::new(wire_name));
+            grant.route.keep_originals(description.unwrap_or_else(bare));
         }
         Ok(grant)
     }

@@ -2,6 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use crate::codec::guard::take_skipped;
 use crate::codec::{CodecEntry, CodecError, CodecFault, Decode};
 use crate::event::Reason;
 use crate::format::MessageCheck;
@@ -23,9 +24,25 @@ pub(super) struct Decoder<M> {
 impl<M> Decoder<M> {
     #[inline]
     pub(super) fn decode(self, codec: &CodecEntry, bytes: &[u8]) -> Result<M, Box<CodecFault>> {
-        let Some(check) = self.check else { return (self.from_bytes)(bytes) };
+        if self.check.is_none() {
+            return (self.from_bytes)(bytes);
+        }
+        self.decode_watching(codec, bytes).map(|(message, _)| message)
+    }
+
+    /// Like `decode`, but also returns whether the type may have skipped a field.
+    pub(super) fn decode_watching(
+        self,
+        codec: &CodecEntry,
+        bytes: &[u8],
+    ) -> Result<(M, bool), Box<CodecFault>> {
+        take_skipped();
         let message = (self.from_bytes)(bytes)?;
-        check.apply(codec, bytes).map(|()| message)
+        let has_skipped = take_skipped();
+        if let Some(check) = self.check.filter(|_| has_skipped) {
+            check.apply(codec, bytes)?;
+        }
+        Ok((message, has_skipped))
     }
 }
 

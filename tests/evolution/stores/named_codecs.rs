@@ -13,7 +13,6 @@ use super::fixtures::WAIT;
 use super::folds::{fold_into, sum_points};
 use super::host::{Command, Host, KIND, Read, assert_refused, cluster, node, node_with, run};
 use super::host::{stored, verify};
-use super::rows::edit;
 
 /// Defines the builds and the tests for a codec.
 macro_rules! tests {
@@ -138,6 +137,15 @@ build!(Forgetful, forgetful, Json, {},
       line: Line },
     { status: Status },
     { Open });
+
+build!(MarkedAdded, marked_added, Json, { evolve },
+    { id: u32, #[serde(default)] points: u32, note: String, line: Line },
+    { count: u32, discount: u32, status: Status },
+    { Open, Refunded });
+build!(CatchAll, catch_all, Json, {},
+    { id: u32, note: String, line: Line },
+    { count: u32, discount: u32, status: Status },
+    { Open, #[serde(other)] Other });
 
 /// Defines a build whose order is an internally tagged enum.
 macro_rules! tagged {
@@ -270,6 +278,44 @@ async fn message_with_an_alias_an_added_field_or_no_evolve_is_read() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn state_with_an_unknown_variant_is_refused_despite_a_catch_all() {
+    let store = stored::<Plain>(&order()).await;
+    assert_eq!(verify::<CatchAll>(&store).await.failed(), 1);
+    assert_refused(run::<CatchAll>(&store, Command::Increment).await, "line.status.Refunded");
+    assert_eq!(run::<Plain>(&store, Command::Get).await, Ok(order()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn gateway_forwards_the_fields_that_it_does_not_know() {
+    let order = order_with("points", 70);
+    forward::<Added, Plain>(&order).await;
+    forward::<MarkedAdded, Plain>(&order).await;
+    forward::<Vec<MarkedAdded>, Vec<Marked>>(&json!([order])).await;
+    // A large message is decoded on another thread.
+    forward::<Added, Plain>(&super::builds::with(order, "note", "x".repeat(100_000))).await;
+}
+
+/// Asserts that the owner receives a value unchanged through a gateway of the build `G`.
+async fn forward<S: Build, G: Build>(value: &Value) {
+    let network = cluster([S::table(), G::table(), S::table()]).await;
+    let [owner, gateway, caller] = network.nodes().try_into().unwrap();
+    let echo =
+        async |(): &mut (), order: S, cx: &mut Context| cx.reply(&order.to_json().to_string());
+    let own = async |(): &mut (), _: G, cx: &mut Context| cx.reply(&String::new());
+    owner.entities_with(KIND, (), echo).shards(16).start().unwrap();
+    gateway.entities_with(KIND, (), own).shards(16).start().unwrap();
+    tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+    for key in 0..20 {
+        let entity = caller.entity(KIND, &key.to_string()).via(&gateway.address());
+        let reply = entity.ask::<_, String>(&S::from_json(value), WAIT).await.unwrap();
+        if !reply.is_empty() {
+            return assert!(reply.parse::<Value>().unwrap() == *value, "a field was lost");
+        }
+    }
+    panic!("the gateway owns all keys");
+}
+
 /// Sends a value as a tell, as the message of an ask, and as a reply.
 async fn send<W: Build, R: Build>(value: Value) -> [Read; 3] {
     let network = cluster([W::table(), R::table()]).await;
@@ -291,7 +337,7 @@ async fn send<W: Build, R: Build>(value: Value) -> [Read; 3] {
     };
     let asked = sink.ask::<_, String>(&value, WAIT).await.map(|it| it.parse().unwrap());
 
-    let reply = move |_: u8, cx: &mut Context| std::future::ready(cx.reply(&value).unwrap());
+    let reply = move |_: u8, cx: &mut Context| std::future::ready(cx.reply(&value));
     writer.spawn("/user/source", reply).unwrap();
     let source = reader.resolve(writer.path("/user/source").unwrap()).unwrap();
     let replied = source.ask::<_, R>(&0_u8, WAIT).await.map(|it| it.to_json());

@@ -187,6 +187,62 @@ fn path_names_fields_but_neither_keys_nor_positions() {
 }
 
 #[test]
+fn catch_all_variant_takes_an_unknown_variant_only_where_it_is_not_written_back() {
+    #[derive(PartialEq, Eq, Hash, Serialize, Deserialize)]
+    enum Tier {
+        #[serde(alias = "Basic")]
+        Free,
+        Paid,
+        #[serde(other)]
+        Other,
+    }
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    enum Plan {
+        Fixed {
+            tier: Tier,
+        },
+        #[serde(other)]
+        Other,
+    }
+    #[derive(Serialize, Deserialize)]
+    struct Account {
+        tier: Tier,
+        plan: Plan,
+        set: HashSet<Tier>,
+        map: HashMap<Tier, u8>,
+        #[serde(skip_deserializing)]
+        computed: String,
+    }
+
+    let known = json!({
+        "tier": "Basic",
+        "plan": { "type": "Fixed", "tier": "Other" },
+        "set": ["Other", "Paid", "Basic"],
+        "map": { "Basic": 1 },
+        "computed": "text",
+    });
+    for _ in 0..10 {
+        assert_eq!(check::<Account>(Usage::State, &[], &known), Ok(()));
+    }
+    let cases: [(_, &[_]); 5] = [
+        (json!({ "tier": "Gold" }), &["tier.Gold"]),
+        (json!({ "plan": { "type": "Gold" } }), &["plan.type.Gold"]),
+        (json!({ "plan": { "type": "Fixed", "tier": "Gold" } }), &["plan.tier.Gold"]),
+        (json!({ "set": ["Other", "Gold"] }), &["set.Gold"]),
+        (json!({ "map": { "Gold": 1 } }), &["map.Gold"]),
+    ];
+    for (change, path) in cases {
+        let account = merge(known.clone(), change);
+        let error = check::<Account>(Usage::State, &[], &account).unwrap_err();
+        assert!(error.contains(&format!("`{}`", path[0])), "{error}");
+        assert_eq!(check::<Account>(Usage::State, path, &account), Ok(()));
+        assert_eq!(check::<Account>(Usage::Stored, &[], &account), Ok(()));
+    }
+    assert!(check::<Tier>(Usage::State, &[], &json!("Gold")).is_err());
+}
+
+#[test]
 fn record_with_a_moved_field_is_refused() {
     #[derive(Serialize, Deserialize)]
     struct Order {

@@ -51,6 +51,9 @@ pub(super) trait Visitor<'a> {
         place: Place<'a>,
         ancestors: &[Place<'a>],
     ) -> Result<bool, Stop>;
+
+    /// Visits a text that this build writes as another text, and that may name a variant.
+    fn changed(&mut self, read: Value<'a>, ancestors: &[Place<'a>]) -> Result<(), Stop>;
 }
 
 /// Visits the records in which two values differ.
@@ -78,6 +81,9 @@ impl<'a> Walk<'_, 'a> {
         written: Option<Value<'a>>,
         depth: usize,
     ) -> Result<(), Stop> {
+        if read.kind() == Kind::Text && written.is_some_and(|it| may_replace_variant(read, it)) {
+            return self.visitor.changed(read, &self.ancestors);
+        }
         let written_bytes = written.map_or(&[][..], |written| written.bytes);
         // No type reads a deeper value, so such a value is inside an unknown field.
         if !read.is_container() || read.bytes == written_bytes || depth > MAX_DEPTH {
@@ -107,9 +113,11 @@ impl<'a> Walk<'_, 'a> {
         };
         let by_tag = OnceCell::<BTreeMap<_, _>>::new();
         let index = || elements().filter_map(|it| Some((tag_of(it)?, it))).collect();
+        // A set is shorter if several unknown variants have become one.
+        let first_text = elements().next().filter(|element| element.kind() == Kind::Text);
         let mut in_order = elements();
         for element in read.elements() {
-            let mut partner = in_order.next();
+            let mut partner = in_order.next().or(first_text);
             if let Some(tag) = tag_of(element).filter(|tag| partner.and_then(tag_of) != Some(tag)) {
                 partner = by_tag.get_or_init(index).get(tag).copied().or(partner);
             }
@@ -170,6 +178,15 @@ impl<'a> Record<'a> {
     }
 }
 
+/// A written text that starts with a digit is rather a time or a version that the type renews.
+fn may_replace_variant(read: Value<'_>, written: Value<'_>) -> bool {
+    written.kind() == Kind::Text
+        && written.content() != read.content()
+        && read.bytes.len() <= MAX_VARIANT_BYTES
+        && !written.content().first().is_some_and(u8::is_ascii_digit)
+}
+
+const MAX_VARIANT_BYTES: usize = 128;
 const MAX_DEPTH: usize = 128;
 /// How often a walk may scan each byte. A byte is scanned once for each container around it.
 const SCANS: usize = 16;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use super::diff::{self, Place, Record, Stop, Visitor};
-use super::probe::{Digest, Probes, Reading, name_of};
+use super::probe::{Digest, Probes, Reading, name_of, text_of};
 use super::reencode::{Reencode, When};
 use super::syntax::{Entry, Syntax, Value};
 use crate::codec::catch_panic;
@@ -21,7 +21,7 @@ pub(super) enum Rule {
 
 /// Why a value is refused.
 pub(super) enum Finding {
-    /// The paths of the unknown fields.
+    /// The paths of the unknown fields and variants.
     Unknown(BTreeSet<String>),
     Missing(String),
     Renamed {
@@ -53,7 +53,10 @@ impl Reader {
         let is_complete = diff::compare(read, written, &mut survey).is_ok();
         let is_suspicious = match rule {
             Rule::Renamed => survey.has_dropped && !survey.added.is_empty(),
-            Rule::Unknown => !is_complete || survey.has_dropped && !self.ignores_all_of(bytes),
+            Rule::Unknown => {
+                let differs = survey.has_dropped || survey.has_changed;
+                !is_complete || differs && !self.ignores_all_of(bytes)
+            }
             Rule::UnknownOrMissing => true,
         };
         if !is_suspicious {
@@ -83,6 +86,7 @@ impl Reader {
 #[derive(Default)]
 struct Survey<'a> {
     has_dropped: bool,
+    has_changed: bool,
     added: Added<'a>,
 }
 
@@ -100,6 +104,11 @@ impl<'a> Visitor<'a> for Survey<'a> {
     fn dropped(&mut self, _: &Record<'a>, _: Place<'a>, _: &[Place<'a>]) -> Result<bool, Stop> {
         self.has_dropped = true;
         Ok(true)
+    }
+
+    fn changed(&mut self, _: Value<'a>, _: &[Place<'a>]) -> Result<(), Stop> {
+        self.has_changed = true;
+        Ok(())
     }
 }
 
@@ -140,8 +149,7 @@ impl<'a> Visitor<'a> for Inspection<'a> {
     ) -> Result<bool, Stop> {
         let name = place.entry.name();
         let may_be_renamed = !record.added.is_empty() || self.added.contains_key(name);
-        let is_computed = |it: &Place<'_>| it.is_written && self.computed.contains(it.entry.name());
-        if !self.computed.is_empty() && ancestors.iter().any(is_computed) {
+        if self.is_computed(ancestors) {
             return Ok(false);
         }
         let parent = ancestors.last().map_or(&[][..], |parent| parent.entry.name());
@@ -152,10 +160,22 @@ impl<'a> Visitor<'a> for Inspection<'a> {
             if self.rule == Rule::Renamed {
                 self.check_renamed(record, place, ancestors)?;
             } else {
-                self.check_unknown(place, ancestors)?;
+                self.check_unknown(record, place, ancestors)?;
             }
         }
         Ok(!self.unknown.contains(name))
+    }
+
+    fn changed(&mut self, read: Value<'a>, ancestors: &[Place<'a>]) -> Result<(), Stop> {
+        let field = ancestors.last().map_or(&[][..], |field| field.entry.name());
+        if self.rule != Rule::Renamed
+            && !self.is_computed(ancestors)
+            && self.sampler.admits_text(field, read, &self.probes)
+            && self.probes.is_unknown_variant(read)?
+        {
+            self.report_variant(read, ancestors)?;
+        }
+        Ok(())
     }
 }
 
@@ -175,8 +195,37 @@ impl<'a> Inspection<'a> {
         }
     }
 
-    fn check_unknown(&mut self, place: Place<'a>, ancestors: &[Place<'a>]) -> Result<(), Stop> {
-        let Some(path) = self.unknown_path(place, ancestors)? else { return Ok(()) };
+    fn is_computed(&self, ancestors: &[Place<'a>]) -> bool {
+        let is_computed = |it: &Place<'_>| it.is_written && self.computed.contains(it.entry.name());
+        !self.computed.is_empty() && ancestors.iter().any(is_computed)
+    }
+
+    fn check_unknown(
+        &mut self,
+        record: &Record<'a>,
+        place: Place<'a>,
+        ancestors: &[Place<'a>],
+    ) -> Result<(), Stop> {
+        if let Some(path) = self.unknown_path(place, ancestors)? {
+            return self.report(path);
+        }
+        let may_be_variant = !record.added.is_empty() && !self.unknown.contains(place.entry.name());
+        if may_be_variant && self.probes.has_spare() && self.probes.has_unknown_key(place)? {
+            return self.report_variant(place.entry.key, ancestors);
+        }
+        Ok(())
+    }
+
+    /// Reports an unknown variant, unless `ignore` lists the variant or its field.
+    fn report_variant(&mut self, name: Value<'a>, ancestors: &[Place<'a>]) -> Result<(), Stop> {
+        let Some(parent) = self.parent_path(ancestors)? else { return Ok(()) };
+        let path = format!("{parent}{}", text_of(name));
+        let is_listed =
+            |listed: &String| *listed == path || parent.strip_suffix('.') == Some(listed);
+        if self.ignored.iter().any(is_listed) { Ok(()) } else { self.report(path) }
+    }
+
+    fn report(&mut self, path: String) -> Result<(), Stop> {
         let finding = self.finding.get_or_insert(Finding::Unknown(BTreeSet::new()));
         let Finding::Unknown(paths) = finding else { return Err(Stop::Decided) };
         paths.insert(path);
@@ -287,6 +336,18 @@ impl Sampler {
             hasher.hash_one((name, record.class)),
             hasher.hash_one((name, record.class, variant)),
         ];
+        self.admits_classes(classes, probes)
+    }
+
+    /// Like `admits`, for a changed text in a field.
+    fn admits_text(&mut self, field: &[u8], text: Value<'_>, probes: &Probes<'_>) -> bool {
+        let hasher = BuildHasherDefault::<DefaultHasher>::default();
+        let field = field.get(..MAX_TAG_BYTES).unwrap_or(field);
+        let classes = [0, hasher.hash_one(field), hasher.hash_one((field, text.bytes))];
+        self.admits_classes(classes, probes)
+    }
+
+    fn admits_classes(&mut self, classes: [u64; 3], probes: &Probes<'_>) -> bool {
         let take = |count: &mut usize, max| {
             *count += 1;
             *count <= max

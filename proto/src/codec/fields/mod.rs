@@ -199,8 +199,8 @@ fn describe(finding: &Finding, manifest: &str) -> String {
         Finding::Unknown(paths) => {
             let paths = Vec::from_iter(paths.iter().map(short));
             format!(
-                "`{}` is present but unknown to this build; restore the field, add an alias if it \
-                 was renamed, or add `ignore(\"{}\")`; to delete the field without a new build, set \
+                "`{}` is present but unknown to this build; restore it, add an alias if it was \
+                 renamed, or add `ignore(\"{}\")`; to delete it without a new build, set \
                  `entity.ignore` to `{manifest}:{}`",
                 paths.first().map_or("", String::as_str),
                 paths.join("\", \""),

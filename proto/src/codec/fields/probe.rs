@@ -9,6 +9,7 @@ use crate::codec::guard::watch_ignored;
 pub(super) struct Probes<'a> {
     reencode: Reencode,
     document: &'a [u8],
+    written: &'a [u8],
     /// The digest of what the unchanged document is written as, unless that varies.
     expected: Option<Digest>,
     limit: usize,
@@ -27,9 +28,14 @@ pub(super) enum Reading {
 pub(super) struct Digest([usize; 256]);
 
 impl<'a> Probes<'a> {
-    pub(super) fn new(reencode: Reencode, document: &'a [u8], written: &[u8], max: usize) -> Self {
+    pub(super) fn new(
+        reencode: Reencode,
+        document: &'a [u8],
+        written: &'a [u8],
+        max: usize,
+    ) -> Self {
         let limit = (MAX_BYTES / document.len().max(1)).min(max).max(MIN_PROBES);
-        Self { reencode, document, expected: Some(Digest::of(written)), limit, used: 0 }
+        Self { reencode, document, written, expected: Some(Digest::of(written)), limit, used: 0 }
     }
 
     /// Returns whether enough probes remain for one that only confirms an earlier result.
@@ -66,6 +72,27 @@ impl<'a> Probes<'a> {
         self.is_affected(written)
     }
 
+    /// Returns whether a text has disappeared, and any other text would have been read alike, as by
+    /// a variant with `#[serde(other)]`.
+    pub(super) fn is_unknown_variant(&mut self, text: Value<'_>) -> Result<bool, Stop> {
+        let written = self.replace(text, &text.syntax.text(MARKER))?;
+        let count =
+            |all: &[u8]| all.windows(text.bytes.len()).filter(|it| *it == text.bytes).count();
+        Ok(!self.is_affected(written)? && count(self.written) < count(self.document))
+    }
+
+    /// Returns whether the key of an entry that the type reads is an unknown variant. Unlike a field
+    /// that is read but not written, such an entry leaves a trace.
+    pub(super) fn has_unknown_key(&mut self, place: Place<'_>) -> Result<bool, Stop> {
+        let key = place.entry.key;
+        let renamed = self.replace(key, &key.syntax.text(MARKER))?;
+        if self.is_affected(renamed)? {
+            return Ok(false);
+        }
+        let removed = self.remove(place)?;
+        self.is_affected(removed)
+    }
+
     /// Returns whether an entry that the type reads belongs to a map rather than to a struct.
     pub(super) fn is_in_map(&mut self, place: Place<'_>) -> Result<bool, Stop> {
         let Place { record, entry, .. } = place;
@@ -74,8 +101,13 @@ impl<'a> Probes<'a> {
             return Ok(has_marker(&written));
         }
         // Either the field is required, or the keys of the map have another type.
+        Ok(self.remove(place)?.is_some())
+    }
+
+    fn remove(&mut self, place: Place<'_>) -> Result<Option<Vec<u8>>, Stop> {
+        let Place { record, entry, .. } = place;
         let others = record.entries().filter(|other| other.key.start != entry.key.start);
-        Ok(self.replace(record, &record.syntax.map(others.map(Entry::encoded)))?.is_some())
+        self.replace(record, &record.syntax.map(others.map(Entry::encoded)))
     }
 
     fn is_affected(&mut self, written: Option<Vec<u8>>) -> Result<bool, Stop> {
@@ -119,7 +151,11 @@ impl Digest {
 
 /// Returns the name of an entry, as a path spells it.
 pub(super) fn name_of(entry: Entry<'_>) -> String {
-    let name = entry.name();
+    text_of(entry.key)
+}
+
+pub(super) fn text_of(text: Value<'_>) -> String {
+    let name = text.content();
     String::from_utf8_lossy(name.get(..MAX_NAME_BYTES).unwrap_or(name)).into_owned()
 }
 

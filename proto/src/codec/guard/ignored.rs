@@ -47,6 +47,15 @@ pub(super) fn report_buffered() {
     }
 }
 
+/// Reports a name, with the names of its enum if it names a variant. `#[serde(other)]` takes an
+/// unknown variant without an error.
+#[inline]
+pub(super) fn report_variant(name: &[u8], variants: &[&str]) {
+    if !variants.is_empty() && !variants.iter().any(|variant| variant.as_bytes() == name) {
+        report_buffered();
+    }
+}
+
 /// Reports the name of a field or variant, which has `levels_left` levels of nesting below it.
 #[inline]
 pub(super) fn report_name(name: &[u8], levels_left: usize) {

@@ -18,6 +18,8 @@ pub(crate) struct ConvertingRoute {
     inner: Box<dyn Route>,
     description: Arc<Description>,
     conversion: Arc<Conversion>,
+    /// Whether the decoder may skip fields that the conversion has left in place.
+    keeps_all: bool,
     batch: VecDeque<Converted>,
 }
 
@@ -50,7 +52,7 @@ impl ConvertingRoute {
         conversion: &Arc<Conversion>,
     ) -> Self {
         let (description, conversion) = (Arc::clone(description), Arc::clone(conversion));
-        Self { inner, description, conversion, batch: VecDeque::new() }
+        Self { inner, description, conversion, keeps_all: false, batch: VecDeque::new() }
     }
 }
 
@@ -60,7 +62,7 @@ impl Route for ConvertingRoute {
             Ok(converted) => converted,
             Err(error) => return Err(Rejected::new(error, envelope)),
         };
-        let original = converted.has_dropped.then(|| {
+        let original = (converted.has_dropped || self.keeps_all).then(|| {
             let description = Arc::clone(&self.description);
             Arc::new(Original { description, payload: payload.to_vec() })
         });
@@ -93,6 +95,10 @@ impl Route for ConvertingRoute {
 
     fn registered(&self) -> &Arc<RegistrationState> {
         self.inner.registered()
+    }
+
+    fn keep_originals(&mut self, _: Arc<Description>) {
+        self.keeps_all = true;
     }
 
     fn shrink(&mut self) {

@@ -8,6 +8,7 @@
 mod converting;
 mod encoded;
 
+use std::cell::Cell;
 use std::collections::VecDeque;
 use std::fmt;
 use std::marker::PhantomData;
@@ -21,7 +22,7 @@ use self::encoded::EncodedRoute;
 pub(crate) use self::encoded::MAX_ENCODED;
 use crate::codec::{CodecEntry, Decode, RemoteMessage};
 use crate::event::Reason;
-use crate::format::MessageCheck;
+use crate::format::{Description, MessageCheck};
 use crate::node::mailbox::backlog::{Backlog, PendingMessage};
 use crate::node::mailbox::bounded::MailboxSender;
 use crate::node::mailbox::decode::{Convert, Decoder, decode, decode_delivery};
@@ -108,6 +109,9 @@ pub(crate) trait Route: Send {
     fn shrink(&mut self) {}
     /// Sets the original of the following messages, for a mailbox that may forward them.
     fn set_original(&mut self, _: Option<Arc<Original>>) {}
+    /// Makes a route to such a mailbox keep the original of each message whose decoder may skip
+    /// fields, as those of codecs with names do.
+    fn keep_originals(&mut self, _: Arc<Description>) {}
 }
 
 /// A route that a peer has been authorized to use.
@@ -233,14 +237,19 @@ pub(in crate::node::mailbox) struct TypedRoute<M, T, F> {
     /// The route to attach to each envelope, if the mailbox may reject messages after accepting
     /// them.
     source: Option<Arc<TellSource>>,
+    /// The sender's format, if the route keeps originals.
+    description: Option<Arc<Description>>,
     batch: VecDeque<Delivery<T>>,
     refused: Vec<Refused<T>>,
 }
 
 impl<M: 'static, T: Send + 'static, F: Convert<M, T>> Route for TypedRoute<M, T, F> {
     fn push(&mut self, payload: &[u8], mut envelope: Envelope) -> Result<(), Rejected> {
-        let batch = &mut self.batch;
         envelope.source.clone_from(&self.source);
+        if self.description.is_some() {
+            return self.push_keeping(payload, envelope);
+        }
+        let batch = &mut self.batch;
         decode_delivery(self.codec, self.decode, &self.convert, payload, envelope, |delivery| {
             batch.push_back(delivery);
         })
@@ -255,7 +264,8 @@ impl<M: 'static, T: Send + 'static, F: Convert<M, T>> Route for TypedRoute<M, T,
         let decoder = self.decode;
         let mailbox = Weak::clone(&self.mailbox);
         let convert = self.convert.clone();
-        let source = self.source.clone().or(envelope.source);
+        // The envelope is made before the decoder can tell whether it skips a field.
+        let source = self.source_with_original(encoded.payload()).or(envelope.source);
         let envelope = Envelope { source, ..envelope };
         let decode = move |payload: &[u8]| {
             let from_bytes = |bytes: &[u8]| decoder.decode(codec, bytes);
@@ -295,11 +305,21 @@ impl<M: 'static, T: Send + 'static, F: Convert<M, T>> Route for TypedRoute<M, T,
         let is_changed =
             |source: &&mut Arc<TellSource>| source.original.is_some() || original.is_some();
         if let Some(source) = self.source.as_mut().filter(is_changed) {
-            let TellSource { codec, registered, origin, .. } = &**source;
-            let (registered, origin) = (Arc::clone(registered), origin.clone());
-            *source = Arc::new(TellSource { codec, registered, origin, original });
+            *source = with_original(source, original);
         }
     }
+
+    fn keep_originals(&mut self, description: Arc<Description>) {
+        if self.source.is_some() && self.codec.decodes::<M>() {
+            self.description = Some(description);
+        }
+    }
+}
+
+fn with_original(source: &TellSource, original: Option<Arc<Original>>) -> Arc<TellSource> {
+    let TellSource { codec, registered, origin, .. } = source;
+    let (registered, origin) = (Arc::clone(registered), origin.clone());
+    Arc::new(TellSource { codec, registered, origin, original })
 }
 
 impl<M: 'static, T: Send + 'static, F: Convert<M, T>> TypedRoute<M, T, F> {
@@ -334,6 +354,7 @@ impl<M: 'static, T: Send + 'static, F: Convert<M, T>> TypedRoute<M, T, F> {
             registered: Arc::clone(registered),
             mailbox,
             source: None,
+            description: None,
             batch: VecDeque::new(),
             refused: Vec::new(),
         }
@@ -349,6 +370,34 @@ impl<M: 'static, T: Send + 'static, F: Convert<M, T>> TypedRoute<M, T, F> {
         let origin = TellOrigin::new(observers, peer);
         let source = TellSource { codec: self.codec, registered, origin, original: None };
         Self { source: Some(Arc::new(source)), ..self }
+    }
+
+    #[inline(never)]
+    fn push_keeping(&mut self, payload: &[u8], mut envelope: Envelope) -> Result<(), Rejected> {
+        envelope.bytes = payload.len();
+        let has_skipped = Cell::new(false);
+        let from_bytes = |bytes: &[u8]| {
+            let decoded = self.decode.decode_watching(self.codec, bytes)?;
+            has_skipped.set(decoded.1);
+            Ok(decoded.0)
+        };
+        let message = match decode(self.codec, from_bytes, &self.convert, payload, |it| it) {
+            Ok(message) => message,
+            Err(error) => return Err(Rejected::new(*error, envelope)),
+        };
+        if has_skipped.get() {
+            envelope.source = self.source_with_original(payload);
+        }
+        self.batch.push_back(Delivery::new(message, envelope));
+        Ok(())
+    }
+
+    /// Returns the source for a message, with its original if the route keeps originals.
+    fn source_with_original(&self, payload: &[u8]) -> Option<Arc<TellSource>> {
+        let source = self.source.as_ref()?;
+        let Some(description) = self.description.clone() else { return Some(Arc::clone(source)) };
+        let original = Original { description, payload: payload.to_vec() };
+        Some(with_original(source, Some(Arc::new(original))))
     }
 
     /// Offers the batch to the mailbox until the batch is empty.
