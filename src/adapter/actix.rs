@@ -182,6 +182,7 @@ where
         let actor = target.actor.clone();
         let node = Arc::clone(cx.core());
         let reply_target = ReplyTarget::new::<M>(asker, cx);
+        let is_ahead = target.in_flight.is_running_ahead(cx);
         target.in_flight.with_permit(move |permit| {
             if !actor.connected() {
                 reply_target.fail(Reason::ActorStopped);
@@ -193,6 +194,7 @@ where
             node.tasks.spawn(async move {
                 match result.await {
                     Ok(result) => reply_target.reply(&result),
+                    Err(_) if is_ahead => reply_target.report_lost(),
                     // The message may have been handled, fully or partially.
                     Err(_) => reply_target.fail(Reason::NoReply),
                 }

@@ -56,6 +56,17 @@ impl InFlightLimit {
         self.0.capacity - self.0.permits.available_permits()
     }
 
+    /// Returns whether an entity is about to forward a message behind an unfinished message, whose
+    /// handler may yet terminate the actor.
+    #[cfg(any(feature = "actix", feature = "ractor"))]
+    #[cfg_attr(not(feature = "entities"), allow(unused_variables, reason = "no entity exists"))]
+    pub(super) fn is_running_ahead(&self, cx: &crate::node::Context) -> bool {
+        #[cfg(feature = "entities")]
+        return cx.entity().is_some() && self.count() > 0;
+        #[cfg(not(feature = "entities"))]
+        false
+    }
+
     /// Waits until no message is in flight.
     #[cfg(any(feature = "actix", feature = "tower"))]
     pub(super) async fn drained(&self) {

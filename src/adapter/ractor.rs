@@ -39,6 +39,7 @@ use ::ractor::{
     SupervisionEvent, concurrency,
 };
 use tokio::task;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::ReplyTarget;
 use super::bridge::{AcceptedTypes, BoxedMessage, Forward, Forwarded, FrameworkActor};
@@ -72,6 +73,8 @@ pub struct RactorActor<T: Message> {
 pub struct Received<M> {
     message: M,
     _permit: Permit,
+    /// Dropped with the message, if a task waits to see whether the message was lost.
+    _guard: Option<DropGuard>,
 }
 
 /// A ractor actor and its limit on messages in flight.
@@ -277,9 +280,10 @@ where
         self: Box<Self>,
         target: &Target<T>,
         asker: Option<ReplyTo>,
-        _: &Context,
+        cx: &Context,
     ) -> Forwarded {
         let Self { message, make } = *self;
+        let may_be_lost = asker.is_none() && target.in_flight.is_running_ahead(cx);
         if let Some(asker) = asker.filter(ReplyTo::is_journal_delivery) {
             asker.fail_with(format_args!(
                 "a ractor actor confirms a stored message only by replying; register `{}` with \
@@ -288,7 +292,21 @@ where
             ));
             return Forwarded::Accepted;
         }
-        target.send(move |permit| make(Received { message, _permit: permit }))
+        let watched = may_be_lost.then(|| {
+            (Arc::clone(cx.core()), target.actor.get_cell(), ReplyTarget::new::<M>(None, cx))
+        });
+        target.send(move |permit| {
+            let guard = watched.map(|(node, actor, tell)| {
+                let dropped = CancellationToken::new();
+                let guard = dropped.clone().drop_guard();
+                node.tasks.spawn(async move {
+                    dropped.cancelled().await;
+                    report_if_terminating(&actor, tell).await;
+                });
+                guard
+            });
+            make(Received { message, _permit: permit, _guard: guard })
+        })
     }
 
     #[cfg(feature = "entities")]
@@ -317,6 +335,8 @@ where
         cx: &Context,
     ) -> Forwarded {
         let Self { message: (message, _), make } = *self;
+        let may_be_lost = asker.is_none() && target.in_flight.is_running_ahead(cx);
+        let watched = may_be_lost.then(|| target.actor.get_cell());
         let reply_target = ReplyTarget::new::<M>(asker, cx);
         let node = Arc::clone(cx.core());
         target.send(move |permit| {
@@ -324,10 +344,14 @@ where
             node.tasks.spawn(async move {
                 // If the actor drops the port, dropping `reply_target` notifies the caller that
                 // there is no reply.
-                if let Ok(reply) = reply.await {
-                    reply_target.reply(&reply);
+                match (reply.await, watched) {
+                    (Ok(reply), _) => reply_target.reply(&reply),
+                    (Err(_), None) => drop(reply_target),
+                    (Err(_), Some(actor)) => {
+                        drop(permit);
+                        report_if_terminating(&actor, reply_target).await;
+                    }
                 }
-                drop(permit);
             });
             make(message, port.into())
         })
@@ -336,6 +360,14 @@ where
     #[cfg(feature = "entities")]
     fn may_reply_later(&self, _: Option<&ReplyTo>) -> bool {
         true
+    }
+}
+
+/// Reports a dropped tell as lost if the actor terminates now. ractor drops the messages in the
+/// mailbox just before it announces the termination.
+async fn report_if_terminating(actor: &ActorCell, tell: ReplyTarget) {
+    if actor.wait(Some(TERMINATION_WAIT)).await.is_ok() {
+        tell.report_lost();
     }
 }
 
@@ -396,6 +428,8 @@ impl<T: Message> std::fmt::Debug for RactorActor<T> {
     }
 }
 
+/// How soon after a message was dropped the termination of its actor counts as the cause.
+const TERMINATION_WAIT: Duration = Duration::from_millis(50);
 /// The interval for polling whether an actor has started, because ractor does not notify the
 /// adapter.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);

@@ -46,6 +46,20 @@ impl ReplyTarget {
         }
     }
 
+    /// Reports that the actor has terminated without finishing the message. A tell becomes a dead
+    /// letter, and an ask fails with `NoReply`, because the handler may have run.
+    #[cfg(any(feature = "actix", feature = "ractor"))]
+    pub(super) fn report_lost(self) {
+        let Self::Log { node, path, manifest } = self else { return self.fail(Reason::NoReply) };
+        node.observers.dead_letter(Reason::ActorStopped, 1, || {
+            let mut letter = crate::event::DeadLetter::new(Reason::ActorStopped);
+            letter.target = Some(path);
+            letter.manifest = Some(manifest.to_owned());
+            letter.detail = Some("the actor terminated, and may not have handled this tell".into());
+            letter
+        });
+    }
+
     /// Returns whether the message is a record delivered by a journal.
     #[cfg(feature = "kameo")]
     pub(super) fn is_journal(&self) -> bool {

@@ -35,6 +35,8 @@ enum Command {
     Wait(Wait, RpcReplyPort<()>),
     Open(Open, RpcReplyPort<u64>),
     Sleep(Sleep, RpcReplyPort<()>),
+    FailAfter(u64, RpcReplyPort<()>),
+    Ignore(adapter::ractor::Received<String>),
 }
 
 struct RactorGate;
@@ -68,6 +70,11 @@ impl Actor for RactorGate {
                 sleep(Duration::from_millis(millis)).await;
                 port.send(())?;
             }
+            Command::FailAfter(millis, _port) => {
+                sleep(Duration::from_millis(millis)).await;
+                return Err("the database is down".into());
+            }
+            Command::Ignore(text) => drop(text),
         }
         Ok(())
     }
@@ -132,6 +139,25 @@ async fn ractor_entity_answers_while_it_handles_a_later_message() {
     }
     assert_eq!(gate.ask::<_, u64>(&Open, TIMEOUT).await, Ok(100));
     assert!(started.elapsed() < Duration::from_secs(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn tells_behind_a_slow_failing_ractor_handler_become_dead_letters() {
+    let node = start_alone().await;
+    let gates = adapter::entities(|_| spawn()).answer(Command::FailAfter).answer(Command::Sleep);
+    gates.accept(Command::Ignore).on(&node, "gate").shards(16).start().unwrap();
+    let gate = node.entity("gate", "a");
+    // A slow handler that succeeds causes no dead letter.
+    for (is_failing, lost) in [(false, 0), (true, 4)] {
+        gate.ask::<_, ()>(&Sleep(1), TIMEOUT).await.unwrap();
+        if is_failing { gate.tell(&200_u64) } else { gate.tell(&Sleep(200)) }.unwrap();
+        for _ in 0..3 {
+            gate.tell(&Sleep(1)).unwrap();
+        }
+        gate.tell(&String::new()).unwrap();
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(node.stats().dead_letters_total(), lost);
+    }
 }
 
 #[tokio::test]
