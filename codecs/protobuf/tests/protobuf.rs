@@ -172,6 +172,120 @@ fn elements_take_two_bytes_even_without_content() {
     assert_eq!(units.units.len(), bytes.len() / 2);
 }
 
+/// Declares the same fields with one integer type. The derive takes that type as an attribute.
+macro_rules! numbers {
+    ($name:ident, $scalar:ident, $rust:ident, $map:tt) => {
+        #[derive(Clone, PartialEq, prost::Message)]
+        struct $name {
+            #[prost($scalar, tag = "1")]
+            single: $rust,
+            #[prost($scalar, repeated, tag = "2")]
+            packed: Vec<$rust>,
+            #[prost($scalar, repeated, packed = "false", tag = "3")]
+            unpacked: Vec<$rust>,
+            #[prost(map = $map, tag = "4")]
+            map: HashMap<$rust, $rust>,
+            #[prost(message, repeated, tag = "5")]
+            children: Vec<$name>,
+            #[prost(group, optional, boxed, tag = "6")]
+            group: Option<Box<$name>>,
+            #[prost(bytes = "vec", tag = "7")]
+            bytes: Vec<u8>,
+            #[prost(fixed64, repeated, tag = "8")]
+            fixed: Vec<u64>,
+        }
+
+        impl $name {
+            /// Returns a message for each place of `number`. The opaque fields resemble messages
+            /// with a large integer.
+            fn with(number: $rust) -> Vec<Self> {
+                let bytes = b"\x08\xff\xff\xff\xff\xff\x01".to_vec();
+                let empty = || Self {
+                    bytes: bytes.clone(),
+                    fixed: vec![0x01ff_ffff_ffff_ff08],
+                    ..Self::default()
+                };
+                let flat = [
+                    Self { single: number, ..empty() },
+                    Self { packed: vec![1, number, 0], ..empty() },
+                    Self { unpacked: vec![number, 1], ..empty() },
+                    Self { map: HashMap::from([(number, 1), (2, 3)]), ..empty() },
+                    Self { map: HashMap::from([(1, number), (2, 3)]), ..empty() },
+                ];
+                let nest = |inner: Self| {
+                    let child = Self { children: vec![empty(), inner.clone()], ..empty() };
+                    [Self { group: Some(Box::new(child.clone())), ..empty() }, child, inner]
+                };
+                flat.into_iter().flat_map(nest).collect()
+            }
+        }
+    };
+}
+
+numbers!(Int32, int32, i32, "int32, int32");
+numbers!(Int64, int64, i64, "int64, int64");
+numbers!(Uint32, uint32, u32, "uint32, uint32");
+numbers!(Uint64, uint64, u64, "uint64, uint64");
+numbers!(Sint32, sint32, i32, "sint32, sint32");
+numbers!(Sint64, sint64, i64, "sint64, sint64");
+
+/// Checks that each message is read as its counterpart, or is refused if there are none.
+fn assert_read_as<W, R>(written: &[W], expected: Option<Vec<R>>)
+where
+    W: prost::Message + std::fmt::Debug,
+    R: prost::Message + Default + PartialEq + std::fmt::Debug,
+{
+    // An unknown integer, an unknown message and an overlong encoding of an unknown zero.
+    let unknown = b"\x78\xff\xff\xff\xff\xff\x01\x72\x07\x08\xff\xff\xff\xff\xff\x01\x68\x80\x00";
+    for (index, message) in written.iter().enumerate() {
+        for extra in [&[][..], unknown] {
+            let bytes = [extra, &message.encode_to_vec()].concat();
+            let read = <Protobuf as Codec<R>>::decode(&bytes).ok();
+            assert_eq!(read.as_ref(), expected.as_ref().map(|all| &all[index]), "{message:?}");
+        }
+    }
+}
+
+#[test]
+fn integer_arrives_exactly_or_is_refused() {
+    let powers = [1_i64 << 30, 1 << 31, 1 << 32, 1 << 40, 1 << 62];
+    let numbers = powers.into_iter().flat_map(|power| [power - 1, power, -power, -power - 1]);
+    for number in numbers.chain([0, -1]) {
+        let (signed, unsigned) = (i32::try_from(number).ok(), u32::try_from(number).ok());
+        assert_read_as(&Int64::with(number), Some(Int64::with(number)));
+        assert_read_as(&Int64::with(number), signed.map(Int32::with));
+        assert_read_as(&Int64::with(number), unsigned.map(Uint32::with));
+        assert_read_as(&Sint64::with(number), signed.map(Sint32::with));
+        if let Ok(number) = u64::try_from(number) {
+            assert_read_as(&Uint64::with(number), Some(Uint64::with(number)));
+            assert_read_as(&Uint64::with(number), signed.map(Int32::with));
+            assert_read_as(&Uint64::with(number), unsigned.map(Uint32::with));
+        }
+    }
+}
+
+#[test]
+fn overlong_encoding_of_a_small_integer_is_read() {
+    let read = <Protobuf as Codec<Int32>>::decode(b"\x08\x85\x80\x80\x80\x80\x80\x00");
+    assert_eq!(read, Ok(Int32 { single: 5, ..Int32::default() }));
+}
+
+#[test]
+fn check_of_integers_is_bounded() {
+    let mut bytes = Vec::new();
+    for tag in 2..2_000 {
+        prost::encode_length_delimiter(tag << 3, &mut bytes).unwrap();
+        bytes.extend(b"\xff\xff\xff\xff\xff\x01");
+    }
+    assert!(<Protobuf as Codec<Nest>>::decode(&bytes).is_ok());
+    for _ in 0..90 {
+        let mut outer = vec![0x0a];
+        prost::encode_length_delimiter(bytes.len(), &mut outer).unwrap();
+        bytes.splice(..0, outer);
+    }
+    assert!(matches!(decode_error::<Nest>(&bytes), CodecFault::Decode(_)));
+}
+
 #[test]
 fn invalid_text_is_refused() {
     assert!(matches!(decode_error::<Order>(b"\x12\x02\xff\xfe"), CodecFault::Decode(_)));
