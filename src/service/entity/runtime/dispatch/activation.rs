@@ -148,15 +148,13 @@ impl Access {
         }
     }
 
-    /// Fails if a state that is about to be stored could not be loaded again.
+    /// Fails if a new state could not be loaded again, from a store or in a rollback.
     pub(crate) fn check_decodes(
         &self,
         state: &Encoded,
         actor: &AnyActor,
     ) -> Result<(), PersistError> {
-        let runtime = &self.runtime;
-        let codec = runtime.factory.codec.as_ref().filter(|_| runtime.store.is_some());
-        let Some(codec) = codec else { return Ok(()) };
+        let Some(codec) = &self.runtime.factory.codec else { return Ok(()) };
         (codec.check_stored)(&self.core, state, (codec.state)(actor)).map_err(|error| {
             PersistError::Unencodable(format!("it could not be decoded again: {error}"))
         })
