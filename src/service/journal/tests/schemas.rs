@@ -176,8 +176,10 @@ async fn sync_carries_the_schema_in_both_directions() {
 /// Folds the journal `numbers` into an account containing the sum and a marker of the build.
 pub(super) async fn total<const HASH: u64>(store: &Store) -> Result<u64, JournalError> {
     let numbers = start::<HASH>().await.journal::<u64>("numbers", store)?;
+    // The golden files have their snapshot under this name.
+    let name = "bincode:bank.v1.Account";
     let mut total =
-        numbers.fold("total", Account::<HASH>(HASH), |sum, record| sum.0 += record.message);
+        numbers.fold(name, Account::<HASH>(HASH), |sum, record| sum.0 += record.message);
     Ok(total.state().await?.0)
 }
 
