@@ -162,9 +162,11 @@ pub(crate) fn descriptor<M: RemoteMessage>() -> Descriptor {
 }
 
 /// Fails if a later build could misread a stored `M` without an error.
+///
+/// Also publishes the shapes of a composite, without which its stored values have no field names.
 #[cfg(any(feature = "entities", feature = "store"))]
 pub(crate) fn check_storable<M: RemoteMessage>() -> Result<(), crate::codec::CodecError> {
-    const { Descriptor::of::<M>() }.check_storable()
+    descriptor::<M>().check_storable()
 }
 
 /// Returns stored bytes as the registry's types would encode them, for a reader without Rust types.
