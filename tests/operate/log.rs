@@ -324,7 +324,8 @@ async fn member_missing_after_power_cut_is_reported_with_a_cause() {
 async fn password_in_address_is_redacted() {
     let (log, _guard) = Log::start();
     let node = || Node::builder("Shop").listen("tcp://127.0.0.1:0");
-    let target = node().admin(Peers::Trusted).start().await.unwrap();
+    let target = Node::builder("Shop").listen(tellwire::testkit::reserve_endpoint("tcp"));
+    let target = target.admin(Peers::Trusted).start().await.unwrap();
     let admin = Admin::new(&target, &target.address()).unwrap();
     let orders = target.journal::<u64>("orders", &Store::in_memory()).unwrap();
     let _follower = orders.follow(&target.resolve("/user/till").unwrap()).start().unwrap();
