@@ -248,7 +248,7 @@ mod kameo_entities {
             node.entity("source", "only").ask::<u64, u64>(&3, WAIT).await.unwrap();
             let sender = sender.clone();
             let sinks = adapter::entities(move |_| Sink::spawn(Sink(sender.clone())));
-            let sinks = sinks.accept::<u64>().on(&node, "sink").shards(16).persist_in(&store);
+            let sinks = sinks.accept::<u64>().on(&node, "sink").shards(16).persist_keys_in(&store);
             let sinks = sinks.start().unwrap();
             for number in expected {
                 assert_eq!(timeout(WAIT, received.recv()).await.unwrap(), Some(number));

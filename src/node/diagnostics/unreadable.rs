@@ -8,6 +8,7 @@ use crate::diagnostic::{Code, Diagnostic, Subject, SubjectKind};
 
 impl Registry {
     #[cold]
+    #[cfg_attr(not(feature = "store"), allow(dead_code, reason = "no fold exists"))]
     pub(crate) fn report_unreadable(&self, message: &str, error: &CodecError) {
         let wire_name = format!("{}:{}", error.codec(), error.manifest());
         let subject = Subject::new(SubjectKind::Message, wire_name);
