@@ -280,7 +280,14 @@ pub(crate) fn transcode<S: RemoteMessage>(
 ) -> Option<Payload> {
     let encoding = state_encodings::<S>()
         .find(|encoding| format::is_listed(accepted, encoding.codec(), encoding.manifest()))?;
+    // An operator's JSON is encoded again to find its unknown fields, so they must not be refused.
+    let name = &*stored.format;
+    let state = if name.starts_with("json:") && name == wire_name(encoding) {
+        crate::codec::decode_reply(core.registry.find(name), name, &stored.bytes.0)
+    } else {
+        stored.decode(core)
+    };
     let mut bytes = Vec::new();
-    crate::codec::encode_checked(encoding, &stored.decode(core).ok()?, &mut bytes).ok()?;
+    crate::codec::encode_checked(encoding, &state.ok()?, &mut bytes).ok()?;
     Some((encoding.descriptor().format(), bytes).into())
 }
