@@ -1,7 +1,7 @@
 //! Tests of ordinary types from the standard library and from common crates, which the checks of
 //! types must not refuse without need.
 
-#[path = "ordinary/layouts.rs"]
-mod layouts;
 #[path = "ordinary/fields.rs"]
 mod fields;
+#[path = "ordinary/layouts.rs"]
+mod layouts;
