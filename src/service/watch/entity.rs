@@ -27,7 +27,7 @@ pub(in crate::service) type TerminationFuture =
 /// An entity that can be watched.
 pub(in crate::service) trait WatchableEntity: fmt::Debug + Send + Sync {
     /// Returns the watching node.
-    #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor", feature = "tower"))]
+    #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
     fn node(&self) -> &Arc<Core>;
     /// Returns the entity's kind and key.
     fn name(&self) -> (&str, &str);

@@ -135,7 +135,7 @@ pub(super) enum Target {
 
 impl Watch {
     /// Returns the watching node.
-    #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor", feature = "tower"))]
+    #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
     pub(crate) fn node(&self) -> &Arc<crate::node::core::Core> {
         match &self.target {
             Target::Actor(actor) => actor.core(),

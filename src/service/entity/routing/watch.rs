@@ -76,7 +76,7 @@ impl EntityRef {
 }
 
 impl WatchableEntity for EntityRef {
-    #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor", feature = "tower"))]
+    #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
     fn node(&self) -> &std::sync::Arc<crate::node::core::Core> {
         self.core()
     }
