@@ -135,8 +135,7 @@ class _Untouchable:
     def _fail(self, *_: object) -> NoReturn:
         raise TypeError
 
-    __bool__ = __eq__ = __format__ = __repr__ = __str__ = _fail
-    __class__ = property(_fail)
+    __bool__ = __eq__ = __format__ = __getattribute__ = __repr__ = __str__ = _fail
 
 
 def load_without(record: Any, fields: Container[str], removed: str | None = None) -> Any:

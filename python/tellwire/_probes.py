@@ -37,20 +37,9 @@ def keys_read_by(model: Any, layout: Layout, stored: Encoded, keys: list[Key]) -
 
     read: set[Key] = set()
 
-    class Watched(str):
-        """A key that notices a lookup, even in a copy of its `dict`."""
-
-        key: Key
-        __hash__ = str.__hash__
-
-        def __eq__(self, other: object) -> bool:
-            if is_equal := str.__eq__(self, other) is True:
-                read.add(self.key)
-            return is_equal
-
     def watch(key: Key, fields: dict[Any, Any]) -> None:
-        watched = Watched(key[1])
-        watched.key = key
+        watched = _Watched(key[1])
+        watched.on_lookup = lambda: read.add(key)
         fields[watched] = fields.pop(key[1])
 
     with suppress(Exception):
@@ -64,6 +53,20 @@ def keys_read_by(model: Any, layout: Layout, stored: Encoded, keys: list[Key]) -
             if tried[record] <= 2 * len(record.fields) and have_effect([(record, key)]):
                 read.add((record, key))
     return read
+
+
+class _Watched(str):
+    """A key that notices a lookup, even in a copy of its `dict`."""
+
+    on_lookup: Callable[[], None]
+
+    def __hash__(self) -> int:
+        return str.__hash__(self)
+
+    def __eq__(self, other: object) -> bool:
+        if is_equal := str.__eq__(self, other) is True:
+            self.on_lookup()
+        return is_equal
 
 
 def _can_watch(key: Key) -> bool:
