@@ -163,12 +163,10 @@ class TaskContext(TurnContext):
 
     if not TYPE_CHECKING:
         # After an `AttributeError`, each retry would repeat the work before the call.
-        def start_task(self, *_: object, **__: object) -> NoReturn:
-            """End the task, which could never receive an outcome."""
-            text = "a task cannot start a task or a request, because it receives no outcome; "
-            raise GiveUp(text + "start the next step from the entity's continuation")
-
-        request = start_task
+        def __getattr__(self, name: str) -> object:
+            if name in ("start_task", "request"):
+                return _refuse_in_task
+            return object.__getattribute__(self, name)
 
 
 class EntityContext(TurnContext):
@@ -387,6 +385,11 @@ def reject_late_change() -> NoReturn:
         "an entity's generator or background task runs after the turn, and cannot change the state "
         "or add effects; make the changes before the handler returns"
     )
+
+
+def _refuse_in_task(*_: object, **__: object) -> NoReturn:
+    text = "a task cannot start a task or a request, because it receives no outcome; "
+    raise GiveUp(text + "start the next step from the entity's continuation")
 
 
 def _names(to: Entity) -> tuple[str, str]:
