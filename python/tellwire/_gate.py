@@ -213,6 +213,9 @@ class Gate:
         is_abandoned = self._runner is not None and not self._turn.is_awaited
         if self._interrupted_at is None and not is_abandoned:
             return False
+        # A task that has received its cancellation may report what it has done so far.
+        if current_runner() in self._cleaning_up:
+            return self._is_overdue()
         # The callbacks of a shared connection may have inherited the context of the attempt.
         return asyncio._get_running_loop() is None or current_runner() in self._tasks
 

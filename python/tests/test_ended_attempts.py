@@ -5,6 +5,7 @@ import builtins
 import pickle
 import sys
 import threading
+from contextlib import suppress
 from datetime import timedelta
 
 import pytest
@@ -108,7 +109,33 @@ def test_every_public_exception_can_be_pickled() -> None:
         assert (type(copy), str(copy), vars(copy)) == (type(error), str(error), vars(error))
 
 
-@pytest.mark.parametrize("place", ["def", "cleanup", "to_thread"])
+async def test_cleanup_may_report_to_an_entity_but_publishes_no_progress() -> None:
+    refused = []
+    async with testing.cluster(1) as (node,):
+        reports = asyncio.Queue()
+
+        @node.entities("log", store=False)
+        async def log(_: Started, job: Job) -> None:
+            reports.put_nowait(job)
+
+        @node.task("call", store=":memory:", timeout=0.3, max_attempts=1)
+        async def call(_: Job, cx: tellwire.TaskContext) -> None:
+            try:
+                await asyncio.Event().wait()
+            finally:
+                try:
+                    cx.publish("tokens", Done())
+                except asyncio.CancelledError as error:
+                    refused.append(error)
+                await node.entity(log, "a").send(Job("half"))
+
+        host_senders(node, call)
+        await start(node, "a")
+        assert await asyncio.wait_for(reports.get(), 20) == Job("half")
+    assert len(refused) == 1
+
+
+@pytest.mark.parametrize("place", ["def", "late cleanup", "to_thread"])
 async def test_ended_attempt_sends_nothing(place: str) -> None:
     node, resume, refused = tellwire.Node("Test"), threading.Event(), []
     loop, finished = asyncio.get_running_loop(), asyncio.Event()
@@ -135,6 +162,8 @@ async def test_ended_attempt_sends_nothing(place: str) -> None:
         try:
             await asyncio.Event().wait()
         finally:
+            with suppress(asyncio.CancelledError):
+                await asyncio.sleep(2.2)
             send(cx)
 
     host = node.task("call", store=":memory:", timeout=0.3, max_attempts=1)
