@@ -24,7 +24,8 @@ pub(crate) fn check<M: Message + Default>(message: &M, bytes: &[u8]) -> Result<(
         budget: BASE_BUDGET.saturating_add(bytes.len().saturating_mul(BUDGET_PER_BYTE)),
         message: PhantomData,
     };
-    checker.walk(ROOT, &mut &*bytes)
+    let mut remaining = bytes;
+    checker.walk(ROOT, &mut remaining).map_err(|fault| fault.at_byte(bytes.len() - remaining.len()))
 }
 
 struct Checker<M> {
