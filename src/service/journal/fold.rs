@@ -253,8 +253,8 @@ where
 
     /// Searches for the snapshot of this name that matches this program's types.
     ///
-    /// Any other snapshot is preserved, in case its writer's version is deployed again. This program
-    /// stores a separate snapshot, with its schema hash or wire name appended to the name.
+    /// Any other snapshot is preserved, in case its writer's version is deployed again. This
+    /// program stores a separate snapshot, with its schema hash or wire name appended to the name.
     async fn find(&mut self, mut name: Arc<str>) -> Result<Search, JournalError> {
         let mut mismatch = None;
         loop {

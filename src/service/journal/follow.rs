@@ -155,8 +155,8 @@ impl FollowerBuilder {
     ///
     /// The name is [required](FollowError::Unnamed) unless that node is configured with a fixed
     /// address. If a remote actor's node has none, an unnamed follower starts, but
-    /// [stalls](Follower::last_error). Also use a name if a replaced node is configured with another
-    /// address, as a pod may be.
+    /// [stalls](Follower::last_error). Also use a name if a replaced node is configured with
+    /// another address, as a pod may be.
     ///
     /// The name identifies the offset, the parked records, and the position that detects duplicates
     /// in a database. If several nodes start a follower of that name, one of them delivers.

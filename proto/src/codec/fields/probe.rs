@@ -81,8 +81,8 @@ impl<'a> Probes<'a> {
         Ok(!self.is_affected(written)? && count(self.written) < count(self.document))
     }
 
-    /// Returns whether the key of an entry that the type reads is an unknown variant. Unlike a field
-    /// that is read but not written, such an entry leaves a trace.
+    /// Returns whether the key of an entry that the type reads is an unknown variant. Unlike a
+    /// field that is read but not written, such an entry leaves a trace.
     pub(super) fn has_unknown_key(&mut self, place: Place<'_>) -> Result<bool, Stop> {
         let key = place.entry.key;
         let renamed = self.replace(key, &key.syntax.text(MARKER))?;
