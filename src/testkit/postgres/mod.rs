@@ -172,7 +172,8 @@ impl Postgres {
         Ok(run(psql.current_dir(&self.dir))?.trim_end().to_owned())
     }
 
-    /// Kills the server to simulate a crash.
+    /// Ends the server without a checkpoint to simulate a crash, and waits until all its sessions
+    /// have ended.
     ///
     /// # Errors
     /// Returns an error if the shell process that controls the server has exited.
@@ -187,15 +188,12 @@ impl Postgres {
     pub fn start_again(&self) -> io::Result<()> {
         let deadline = Instant::now() + START_TIMEOUT;
         let url = self.url("postgres", "postgres");
+        self.supervisor.lock().send("start")?;
         loop {
-            // Retry the start, because leftovers of the previous server may block the new server.
-            self.supervisor.lock().send("start")?;
-            for _ in 0..POLLS_PER_START {
-                match self.run(&url, "SELECT 1") {
-                    Ok(_) => return Ok(()),
-                    Err(error) if Instant::now() > deadline => return Err(error),
-                    Err(_) => thread::sleep(POLL_INTERVAL),
-                }
+            match self.run(&url, "SELECT 1") {
+                Ok(_) => return Ok(()),
+                Err(error) if Instant::now() > deadline => return Err(error),
+                Err(_) => thread::sleep(POLL_INTERVAL),
             }
         }
     }
@@ -292,27 +290,29 @@ const BIN_DIR_VAR: &str = "TELLWIRE_POSTGRES";
 const CACHE_VAR: &str = "TELLWIRE_POSTGRES_CACHE";
 /// A shell script that executes `start` and `crash` commands from standard input. At the end of
 /// input, the script stops the server and removes its directory.
+///
+/// `SIGQUIT` makes the server end its sessions before it exits. After `SIGKILL`, a session could
+/// still answer a query.
 const SUPERVISOR_SCRIPT: &str = r#"
     trap '' INT TERM HUP
-    program=$1 dir=$2
+    program=$1 dir=$2 server=
     shift 2
+    crash() { [ -z "$server" ] || { kill -QUIT "$server"; wait "$server"; } 2>/dev/null; server=; }
     while read -r request; do
-        case $request in
-        start)
+        case $request,$server in
+        start,)
             "$program" -D data -k "$dir" -c listen_addresses= -c fsync=off \
                 -c max_connections=200 -c shared_buffers=32MB \
                 -c password_encryption=scram-sha-256 "$@" >>log 2>&1 </dev/null &
             server=$! ;;
-        crash) kill -KILL "$server"; wait "$server" 2>/dev/null ;;
+        crash,*) crash ;;
         esac
         echo done
     done
-    kill -QUIT "$server" 2>/dev/null; wait "$server" 2>/dev/null
+    crash
     cd / && rm -rf "$dir"
 "#;
 /// The default PostgreSQL port.
 const PORT: u16 = 5_432;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The number of readiness polls before the server is started again.
-const POLLS_PER_START: u32 = 40;

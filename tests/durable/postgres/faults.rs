@@ -48,6 +48,27 @@ async fn wait_for_blocked_query(url: &str) {
 }
 
 #[tokio::test]
+async fn crash_of_the_test_server_ends_every_session() {
+    let Some(server) = Postgres::start().unwrap().map(Arc::new) else { return };
+    let url = server.database().unwrap();
+    // A second start must not make the test lose track of the running server.
+    server.start_again().unwrap();
+    let busy = tokio::task::spawn_blocking({
+        let server = Arc::clone(&server);
+        let url = url.clone();
+        move || server.run(&url, "SET statement_timeout = '60s'; DO 'BEGIN LOOP END LOOP; END'")
+    });
+    let sql = "SELECT pid FROM pg_stat_activity WHERE query LIKE 'SET%'";
+    until("the session to start", || !server.run(&url, sql).unwrap().is_empty()).await;
+    let session = server.run(&url, sql).unwrap();
+    server.crash().unwrap();
+    let probe =
+        std::process::Command::new("sh").args(["-c", &format!("kill -0 {session}")]).output();
+    assert!(!probe.unwrap().status.success(), "the session outlived the crash");
+    assert!(busy.await.unwrap().is_err());
+}
+
+#[tokio::test]
 async fn append_with_lost_response_commits_once_and_returns_number() {
     let Some(server) = server() else { return };
     let url = server.database().unwrap();
