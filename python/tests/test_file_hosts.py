@@ -34,6 +34,23 @@ async def test_node_with_seeds_must_declare_itself_the_only_host(tmp_path: Path)
             assert await node.entity("account", "ada").ask(Sum(500), int, timeout=60) == 500
 
 
+async def test_second_file_stays_refused_without_seeds(tmp_path: Path) -> None:
+    async def deposit(node: tellwire.Node, amount: int) -> int:
+        return await node.entity("account", "ada").ask(Sum(amount), int, timeout=60)
+
+    async with bank(tmp_path / "first", []) as first:
+        assert await deposit(first, 500) == 500
+        async with tellwire.Node("Bank", seeds=[first.address], preset="local") as node:
+            assert await deposit(node, 0) == 500
+            with pytest.raises(tellwire.Error, match="tellwire store reclaim"):
+                node.entities("account", store=tmp_path / "second", only_host=True)(add)
+    with pytest.raises(tellwire.Error, match="tellwire store reclaim"):
+        async with bank(tmp_path / "second", []):
+            pass
+    async with bank(tmp_path / "first", []) as node:
+        assert await deposit(node, 0) == 500
+
+
 async def test_first_answer_after_a_changed_index_function_is_exact(tmp_path: Path) -> None:
     def host(tag: Callable[[Sum], str]) -> tellwire.Node:
         return bank(tmp_path / "store", [], readable=True, indexes={"tag": tag})

@@ -1,9 +1,21 @@
-//! The command `store copy`.
+//! The commands `store copy` and `store reclaim`.
 
 use tellwire::testkit::Postgres;
 use tellwire::{Node, Store};
 
 use crate::{tellwire, text};
+
+#[tokio::test]
+async fn store_reclaim_opens_only_an_existing_store() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("store").display().to_string();
+    let reclaim = async || tellwire(&["store", "reclaim", &path, "account", "--json"]).await;
+    assert_eq!(reclaim().await.status.code(), Some(2));
+    assert!(!std::fs::exists(&path).unwrap());
+    Store::in_memory().back_up(&path).await.unwrap();
+    let report: serde_json::Value = serde_json::from_slice(&reclaim().await.stdout).unwrap();
+    assert_eq!(report["reclaimed"], false);
+}
 
 #[tokio::test]
 async fn store_copy_moves_a_file_to_a_database_and_back_without_printing_passwords() {

@@ -81,12 +81,12 @@ pub enum EntitiesError {
         /// The name of the kind.
         kind: String,
     },
-    /// The kind's store is a file, but another member hosts the kind with another store, or did so
-    /// in an earlier run of this node.
+    /// The kind runs in another store, or did so when a host of this store last met another host.
+    /// The refusal lasts until [`Store::reclaim_kind`](crate::Store::reclaim_kind) is called.
     #[error(
-        "entity kind `{kind}` has or had another host with another store; stop hosting the kind on \
-         this node, or, if that host is gone for good, run this node once as a single node, \
-         without seeds and a members file"
+        "entity kind `{kind}` runs or has run in another store than this node's; to keep the other \
+         store, use it here too or stop hosting the kind here; to return to this store, stop the \
+         hosts of both and run `tellwire store reclaim STORE {kind}`; both stores keep their states"
     )]
     SecondHost {
         /// The name of the kind.

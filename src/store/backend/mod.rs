@@ -68,6 +68,11 @@ pub(crate) trait Backend:
     /// Copies the store into a new file. Aborts as soon as `is_wanted` returns `false`.
     fn back_up(&self, to: &Path, is_wanted: &dyn Fn() -> bool) -> Result<(), StoreError>;
 
+    /// Like [`about`](Self::about), but fails during an outage instead of waiting.
+    fn about_once(&self, name: &str) -> Result<Option<String>, StoreError> {
+        self.about(name)
+    }
+
     /// Returns the random ID that was chosen when the store was created. Cached.
     fn id(&self) -> u128 {
         self.identity().id()

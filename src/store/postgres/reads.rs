@@ -91,6 +91,11 @@ impl Backend for Arc<PostgresBackend> {
         Ok(rows.first().map(|row| unescape(row.get(0))))
     }
 
+    fn about_once(&self, name: &str) -> Result<Option<String>, StoreError> {
+        let rows = self.query_once(ABOUT, vec![Arg::text(name)])?;
+        Ok(rows.first().map(|row| unescape(row.get(0))))
+    }
+
     fn id_types(&self, query: &IdQuery) -> Result<IdPage, StoreError> {
         self.read_id_types(query)
     }

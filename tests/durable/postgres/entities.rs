@@ -9,7 +9,7 @@ use tellwire::Node;
 use tellwire::Store;
 use tellwire::address::Address;
 use tellwire::diagnostic::{Code, Subject};
-use tellwire::entity::Entities;
+use tellwire::entity::{Entities, EntitiesError};
 use tellwire::node::Context;
 use tellwire::settings::Preset;
 use tellwire::testkit::{Postgres, Process, processes, reserve_endpoint};
@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use super::relay::Relay;
 use crate::common::diagnostics::wait_for;
+use crate::fixtures::{eventually, single_node};
 use crate::store_fixtures::{database, server};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -229,6 +230,29 @@ async fn host_without_the_database_runs_no_entities_while_the_others_are_away() 
     assert_eq!(in_memory.shards(), []);
     let _restarted = start(Some(node.address()), &url).await;
     assert_eq!(ask(TIMEOUT).await, Ok(2));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn second_database_is_refused_after_a_restart_until_it_is_reclaimed() {
+    let Some((first, second)) = database().zip(database()) else { return };
+    let (winner, _entities) = start(None, &first).await;
+    assert_eq!(winner.entity("sum", "a").ask::<u64, u64>(&1, TIMEOUT).await, Ok(1));
+    let (loser, _entities) = start(Some(winner.address()), &second).await;
+    let records = "SELECT count(*) FROM tellwire.about WHERE value LIKE 'hosting change %'";
+    let count = |url: &str| server().unwrap().run(url, records).unwrap();
+    eventually(async || (count(&second) == "1").then_some(())).await;
+    loser.shutdown(TIMEOUT).await;
+    winner.shutdown(TIMEOUT).await;
+    assert_eq!(count(&first), "0");
+
+    let store = Store::connect(&second).await.unwrap();
+    let node = single_node().await;
+    let add = async |sum: &mut u64, _: u64, cx: &mut Context| cx.reply(sum);
+    let host = || node.entities_with("sum", 0_u64, add).shards(16).persist_in(&store).start();
+    assert!(matches!(host(), Err(EntitiesError::SecondHost { .. })));
+    assert!(store.reclaim_kind("sum").await.unwrap());
+    host().unwrap();
+    assert_eq!(node.entity("sum", "a").ask::<u64, u64>(&1, TIMEOUT).await, Ok(0));
 }
 
 /// Stops the database server for `duration`, and checks that asks wait during a short outage and

@@ -1,4 +1,4 @@
-//! Tests of kinds in a file, which have a single host.
+//! Tests of kinds in a file, which have a single host, and of hosts with different stores.
 
 use std::path::Path;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use tellwire::diagnostic::Code;
 use tellwire::entity::{Entities, EntitiesError};
 use tellwire::node::{Context, NodeBuilder};
 use tellwire::settings::Preset;
-use tellwire::testkit::Network;
+use tellwire::testkit::{Network, SimulatedDatabase};
 use tellwire::{Node, Store};
 use tokio::time::sleep;
 
@@ -104,14 +104,21 @@ async fn nodes_of_one_process_share_a_file_without_a_declaration() {
     assert_eq!(add(&network.node(2).unwrap(), 500).await, Some(500));
 }
 
-/// Starts `store` as a second host beside another host, and then stops both.
-async fn meet_another_host(store: &Store) {
+/// Lets a host of `winner` add 1, starts a host of `loser` beside it, and stops both.
+async fn meet(winner: &Store, loser: &Store) {
     let network = seeded(2).await;
     let nodes = network.nodes();
-    super::settle(&[host(&nodes[0], &Store::in_memory(), Role::OnlyHost).unwrap()], &[16]).await;
-    assert_eq!(add(&nodes[1], 1).await, Some(1));
-    host(&nodes[1], store, Role::OnlyHost).unwrap_err();
-    stop(&network, store).await;
+    super::settle(&[host(&nodes[0], winner, Role::OnlyHost).unwrap()], &[16]).await;
+    add(&nodes[1], 1).await.unwrap();
+    let second = host(&nodes[1], loser, Role::OnlyHost);
+    sleep(WAIT).await;
+    // The host of a database is refused only after its start.
+    if let Ok(second) = second {
+        assert_eq!(second.shards(), []);
+        let problems = explained(&nodes[1]).await;
+        assert!(problems.iter().any(|problem| problem.code == Code::EntityHostMismatch));
+    }
+    stop(&network, loser).await;
 }
 
 /// Stops all nodes, and waits for the writes that they have queued in a store.
@@ -123,32 +130,111 @@ async fn stop(network: &Network, store: &Store) {
     node.journal::<u64>("barrier", store).unwrap().append(&0).await.unwrap();
 }
 
-/// Runs the kind in a cluster of `size` nodes, without storing a state.
-async fn run_without_states(size: usize, store: &Store) -> Result<(), EntitiesError> {
+/// Adds a number in a new cluster of `size` nodes, of which one hosts the kind.
+async fn run(size: usize, store: &Store, number: u64) -> Result<u64, EntitiesError> {
     let network = seeded(size).await;
-    super::settle(&[host(&network.node(0).unwrap(), store, Role::OnlyHost)?], &[16]).await;
-    sleep(WAIT).await;
+    let node = network.node(0).unwrap();
+    super::settle(&[host(&node, store, Role::OnlyHost)?], &[16]).await;
+    let sum = add(&node, number).await.unwrap();
     stop(&network, store).await;
-    Ok(())
+    Ok(sum)
+}
+
+/// Lets each of two stores with states lose against the other one, and reclaims it.
+async fn check_loser_is_refused_until_reclaimed(first: &Store, second: &Store) {
+    let refusal = Err(EntitiesError::SecondHost { kind: "account".to_owned() });
+    assert_eq!((run(2, first, 500).await, run(2, second, 20).await), (Ok(500), Ok(20)));
+    for (winner, loser, sums) in [(first, second, [501, 20]), (second, first, [21, 501])] {
+        meet(winner, loser).await;
+        for size in [2, 1] {
+            assert_eq!(run(size, loser, 0).await, refusal);
+            assert_eq!(run(size, winner, 0).await, Ok(sums[0]));
+        }
+        assert!(!winner.reclaim_kind("account").await.unwrap());
+        assert!(loser.reclaim_kind("account").await.unwrap());
+        assert_eq!(run(2, loser, 0).await, Ok(sums[1]));
+    }
+    meet(first, second).await;
+    assert_eq!(run(2, second, 0).await, refusal);
 }
 
 #[tokio::test(start_paused = true)]
-async fn second_host_becomes_the_host_by_running_alone_once() {
+async fn file_with_states_is_refused_until_it_is_reclaimed() {
+    let folder = tempfile::tempdir().unwrap();
+    let [first, second, _] = files(folder.path());
+    check_loser_is_refused_until_reclaimed(&first, &second).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn second_database_is_refused_until_it_is_reclaimed() {
+    let [first, second] = [(); 2].map(|()| SimulatedDatabase::new().connect());
+    check_loser_is_refused_until_reclaimed(&first.store(), &second.store()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn store_with_states_is_not_superseded_by_an_empty_store() {
+    let folder = tempfile::tempdir().unwrap();
+    let [file, empty_file, _] = files(folder.path());
+    let [database, empty_database] = [(); 2].map(|()| SimulatedDatabase::new().connect().store());
+    for (rightful, mistaken) in [(file, empty_file), (database, empty_database)] {
+        assert_eq!(run(2, &rightful, 500).await, Ok(500));
+        meet(&mistaken, &rightful).await;
+        assert_eq!(run(2, &rightful, 0).await, Ok(500));
+        meet(&rightful, &mistaken).await;
+        assert!(matches!(run(2, &mistaken, 0).await, Err(EntitiesError::SecondHost { .. })));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn second_host_becomes_the_host_once_it_is_reclaimed() {
     let folder = tempfile::tempdir().unwrap();
     let [store, ..] = files(folder.path());
-    meet_another_host(&store).await;
-    assert!(matches!(run_without_states(2, &store).await, Err(EntitiesError::SecondHost { .. })));
-    run_without_states(1, &store).await.unwrap();
-    run_without_states(2, &store).await.unwrap();
+    meet(&Store::in_memory(), &store).await;
+    assert!(matches!(run(2, &store, 0).await, Err(EntitiesError::SecondHost { .. })));
+    assert!(store.reclaim_kind("account").await.unwrap());
+    run(2, &store, 0).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
 async fn host_without_states_is_refused_only_while_another_host_runs() {
     let folder = tempfile::tempdir().unwrap();
     let [store, ..] = files(folder.path());
-    run_without_states(2, &store).await.unwrap();
-    meet_another_host(&store).await;
-    run_without_states(2, &store).await.unwrap();
+    run(2, &store, 0).await.unwrap();
+    meet(&Store::in_memory(), &store).await;
+    run(2, &store, 0).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn refused_database_runs_no_entities_after_a_start_during_an_outage() {
+    let [winner, loser] = [(); 2].map(|()| SimulatedDatabase::new().connect());
+    meet(&winner.store(), &loser.store()).await;
+    let network = seeded(1).await;
+    let node = network.node(0).unwrap();
+    loser.cut();
+    let accounts = host(&node, &loser.store(), Role::Undeclared).unwrap();
+    sleep(WAIT).await;
+    loser.restore();
+    assert_eq!((add(&node, 1).await, accounts.shards()), (None, Vec::new()));
+    assert_mentions(
+        expect_one(&explained(&node).await, Code::EntityHostMismatch, "account"),
+        "tellwire store reclaim",
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn host_with_the_database_of_another_running_cluster_does_not_supersede_it() {
+    let database = SimulatedDatabase::new();
+    let store = database.connect().store();
+    // With the same seed, both clusters would have the same ID.
+    let production = Network::builder(1).seed(7).seeds(0..1).start().await.unwrap();
+    let node = production.node(0).unwrap();
+    host(&node, &store, Role::Undeclared).unwrap();
+    assert_eq!(add(&node, 500).await, Some(500));
+    let staging = SimulatedDatabase::new().connect().store();
+    assert_eq!(run(1, &staging, 20).await, Ok(20));
+    meet(&staging, &database.connect().store()).await;
+    stop(&production, &store).await;
+    assert_eq!(run(1, &store, 0).await, Ok(500));
 }
 
 #[tokio::test(start_paused = true)]

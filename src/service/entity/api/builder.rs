@@ -213,7 +213,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     ///
     /// A second host runs no entities. Its `start` fails with [`EntitiesError::SecondHost`] if it
     /// already knows of the first host, or has met that host in an earlier run. To make such a node
-    /// the host, with empty states, run it once without seeds and a members file.
+    /// the host, stop the first host and call [`Store::reclaim_kind`].
     pub fn only_host(mut self) -> Self {
         self.options.is_only_host = true;
         self

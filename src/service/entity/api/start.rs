@@ -18,7 +18,7 @@ use crate::service::entity::error::EntitiesError;
 use crate::service::entity::host::coordinator;
 use crate::service::entity::host::delivery::KnownHosts;
 use crate::service::entity::host::edit_inbox::EditInbox;
-use crate::service::entity::host::file_host::FileHost;
+use crate::service::entity::host::eligibility::Eligibility;
 use crate::service::entity::host::idempotent_inbox::IdempotentInbox;
 use crate::service::entity::host::inbox::InboxTarget;
 use crate::service::entity::host::kind::Kind;
@@ -190,11 +190,11 @@ impl KindOptions {
     ) -> Result<Arc<EntityRuntime>, EntitiesError> {
         let core = Arc::clone(self.node.core());
         let full_path = path.at(core.address())?;
-        let file_host = self.store.as_ref().and_then(|store| {
-            FileHost::new(core.address(), &kinds.cluster, store, self.is_only_host)
+        let eligibility = self.store.as_ref().and_then(|store| {
+            Eligibility::new(core.address(), &kinds.cluster, store, self.is_only_host)
         });
-        if let Some(file_host) = &file_host {
-            file_host.check(kind)?;
+        if let Some(eligibility) = &eligibility {
+            eligibility.check(kind)?;
         }
         let lease =
             self.store.as_ref().filter(|store| store.capabilities().is_shared).map(Store::leases);
@@ -206,8 +206,9 @@ impl KindOptions {
         inbox.register(&core, &path, kind, &runtime)?;
 
         let stopped = core.tasks.interrupted.child_token();
-        kind.set_file_host(file_host);
+        kind.set_eligibility(eligibility);
         kind.host(&core, offer, has_file, Arc::clone(&runtime), stopped.clone().drop_guard());
+        spawn_data_lookup(&core, kind, stopped.clone());
         if runtime.dispatcher().is_some() {
             spawn_delivery(&core, kind, &runtime, stopped.clone());
         }
@@ -331,6 +332,15 @@ impl InboxOptions {
         runtime.registered.get_or_init(|| registration);
         Ok(())
     }
+}
+
+/// Spawns the task that finds out whether the host's store already has data of the kind.
+fn spawn_data_lookup(core: &Core, kind: &Arc<Kind>, stopped: CancellationToken) {
+    let Some(eligibility) = kind.eligibility() else { return };
+    let kind = Arc::clone(kind);
+    core.tasks.spawn(async move {
+        stopped.run_until_cancelled(eligibility.look_for_data(&kind)).await;
+    });
 }
 
 /// Spawns the task that delivers the kind's stored messages until `stopped` is cancelled.

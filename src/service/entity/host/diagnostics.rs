@@ -87,7 +87,9 @@ impl Kind {
 
     /// Reports the nodes that run no entities of this kind, or cannot use their states.
     pub(crate) fn host_problems(&self, core: &Core) -> Vec<Diagnostic> {
-        if let Some(error) = self.file_host().and_then(|host| host.refusal(&self.name)) {
+        if let Some(error) =
+            self.eligibility().and_then(|eligibility| eligibility.refusal(&self.name))
+        {
             let message = format!("{} hosts no entities", core.address());
             return vec![self.problem(Code::EntityHostMismatch, message).with_detail(error)];
         }

@@ -8,7 +8,7 @@ pub(super) mod delivery;
 pub(super) mod diagnostics;
 pub(super) mod edit_inbox;
 pub(super) mod edits;
-pub(super) mod file_host;
+pub(super) mod eligibility;
 pub(super) mod handoff;
 pub(super) mod hints;
 pub(super) mod id_types;

@@ -13,6 +13,8 @@
 //!   the reminders during a restart.
 //! - **The host reaches the database,** or no other host does. In a general outage, moving shards
 //!   would fail the commits that are waiting for the database to return.
+//!
+//! The monitor also reads and writes the database's record of [eligibility](super::eligibility).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,6 +35,7 @@ use crate::node::cluster::directory_status::DirectoryStatus;
 use crate::node::core::Core;
 use crate::service::entity::ids::STORE_CHECK_PATH;
 use crate::service::entity::runtime::EntityRuntime;
+use crate::service::entity::storage::upkeep;
 use crate::sharding::pdu::EntityAnswer;
 use crate::store::top_up::TopUp;
 
@@ -58,7 +61,9 @@ impl Monitor {
         let final_write = core.tasks.final_writes.token();
         core.tasks.spawn(async move {
             let mut held = None;
-            let checks = async { tokio::join!(self.renew_lease(&mut held), self.check_store()) };
+            let checks = async {
+                tokio::join!(self.renew_lease(&mut held), self.check_store(), self.record_loss())
+            };
             stopped.run_until_cancelled(checks).await;
             self.core
                 .diagnostics()
@@ -100,7 +105,7 @@ impl Monitor {
             }
             renew_at = self.core.tasks.next_tick(CHECK_INTERVAL);
             let request = TopUp {
-                name: format!("tellwire/entities/{}", self.kind.name),
+                name: self.lease_name(),
                 holder: self.holder_name(cluster),
                 duration: LEASE_DURATION,
                 min_remaining: MIN_REMAINING,
@@ -115,6 +120,40 @@ impl Monitor {
             *held = (status == LeaseStatus::Held).then_some(HeldLease { holder, is_last_host });
             self.kind.set_lease_status(&self.core, &local, status);
         }
+    }
+
+    /// Marks the database as superseded once this host has found the kind in another store.
+    async fn record_loss(&self) {
+        let Some(eligibility) = self.kind.eligibility() else { return };
+        eligibility.when_unrecorded().await;
+        // Boxed, so that other hosts do not pay for the size of this future.
+        while Box::pin(self.try_record_loss()).await.is_none() {
+            sleep_until(self.core.tasks.next_tick(CHECK_INTERVAL)).await;
+        }
+    }
+
+    /// Returns `None` if the attempt must be repeated.
+    ///
+    /// The record needs both leases, because a node with a wrong URL must not stop another cluster
+    /// or another system that uses the database rightfully.
+    async fn try_record_loss(&self) -> Option<()> {
+        let store = self.runtime.store()?.store();
+        let holder_name = self.holder_name(self.cluster.state().cluster()?);
+        let holder = Holder::shared(&self.lease, &self.lease_name(), &holder_name);
+        let taken = holder.acquire_for_until(LEASE_DURATION, Instant::now() + CHECK_TIMEOUT);
+        if matches!(taken.await.ok()?, Taken::Others { .. }) {
+            return None;
+        }
+        let is_owner = self.take_ownership().await?;
+        let result = if is_owner { store.supersede(&self.kind.name).await } else { Ok(()) };
+        // If the release fails, the lease expires.
+        drop(holder.release().await);
+        let message = "the store cannot record that a kind runs in another store";
+        result.inspect_err(|error| upkeep::report_failure(&self.core, store, message, error)).ok()
+    }
+
+    fn lease_name(&self) -> String {
+        format!("tellwire/entities/{}", self.kind.name)
     }
 
     /// Returns the name under which all hosts hold the lease. Only one cluster of a directory runs
@@ -136,6 +175,9 @@ impl Monitor {
         request: TopUp,
         is_owner: &mut bool,
     ) -> Option<LeaseStatus> {
+        if let Some(eligibility) = self.kind.eligibility() {
+            eligibility.confirm(&self.kind.name).await.then_some(())?;
+        }
         if self.kind.lease_status() == LeaseStatus::OtherSystem && !self.take_ownership().await? {
             return Some(LeaseStatus::OtherSystem);
         } else if matches!(self.top_up(holder, request).await?, Taken::Others { .. }) {

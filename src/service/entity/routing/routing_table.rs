@@ -42,6 +42,10 @@ pub(crate) struct FormerHighestEpoch(pub(crate) u64);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Database(pub(crate) u128);
 
+/// The id of the store that holds the states of a kind, if it had data when its host started.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Established(pub(crate) u128);
+
 /// The file store that holds the states of a kind.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FileStore {
@@ -266,6 +270,15 @@ impl RoutingTable {
         hosts.next().map(|host| host.status.offer())
     }
 
+    /// Returns whether another reachable host has shards in another store, and no host has shards
+    /// in `store`.
+    pub(crate) fn runs_only_in_other_store(&self, local: &Address, store: u128) -> bool {
+        let owners = || self.hosts.values().filter(|host| !host.status.shards.is_empty());
+        let is_other = |host: &Host| host.route.node.address() != local && !host.route.is_lost();
+        owners().all(|host| host.status.store != store)
+            && owners().any(|host| host.status.store != 0 && is_other(host))
+    }
+
     /// Returns the hosts whose configuration differs from `offer`.
     pub(crate) fn incompatible_hosts(
         &self,
@@ -471,6 +484,11 @@ impl KindProperty for FileStore {
 impl KindProperty for Database {
     const KEY: &'static str = "database";
     const NAME: &'static str = "bincode:tellwire.v1.HostDatabase";
+}
+
+impl KindProperty for Established {
+    const KEY: &'static str = "established";
+    const NAME: &'static str = "bincode:tellwire.v1.EstablishedStore";
 }
 
 impl KindProperty for FormerHighestEpoch {

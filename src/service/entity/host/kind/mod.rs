@@ -17,7 +17,7 @@ use tokio_util::sync::DropGuard;
 use self::incoming::{IncomingTransfer, TransferId};
 pub(crate) use self::readiness::LeaseStatus;
 use self::readiness::Readiness;
-use super::file_host::FileHost;
+use super::eligibility::Eligibility;
 use super::handoff::HoldRequest;
 use super::index_audit::Verdicts;
 use super::paging::{LargeReport, QueryId};
@@ -59,7 +59,7 @@ pub(crate) struct Kind {
     /// Notified when a query has found its index incomplete.
     pub(crate) index_wanted: tokio::sync::Notify,
     /// The checks of this node's file, while it hosts the kind in a file.
-    file_host: Mutex<Option<Arc<FileHost>>>,
+    eligibility: Mutex<Option<Arc<Eligibility>>>,
     pub(crate) hosting: Mutex<Hosting>,
 }
 
@@ -153,7 +153,7 @@ impl Kind {
             missing: Mutex::default(),
             store_checks: Arc::new(Semaphore::new(MAX_STORE_CHECKS)),
             index_wanted: tokio::sync::Notify::new(),
-            file_host: Mutex::default(),
+            eligibility: Mutex::default(),
             hosting: Mutex::new(hosting),
         }
     }
@@ -197,7 +197,7 @@ impl Kind {
         hosting.reset(local);
         *self.router.runtime.lock() = None;
         hosting.hosted = None;
-        *self.file_host.lock() = None;
+        *self.eligibility.lock() = None;
         self.publish(core, &mut hosting);
     }
 

@@ -10,7 +10,7 @@ use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::service::entity::routing::members::Members;
 use crate::service::entity::routing::routing_table::{
-    Database, FileStore, FormerHighestEpoch, HostStatus, KindProperty,
+    Database, Established, FileStore, FormerHighestEpoch, HostStatus, KindProperty,
 };
 use crate::service::state::pdu::{Content, Entry};
 use crate::sharding::pdu::Shards;
@@ -37,8 +37,8 @@ impl Kind {
         let view = self.view(&local, members);
         let successors: Vec<_> =
             self.router.routes.read().successors(local.address()).cloned().collect();
-        if let Some(file_host) = self.file_host() {
-            file_host.notice_other_host(self);
+        if let Some(eligibility) = self.eligibility() {
+            eligibility.notice_other_store(self);
         }
         let mut hosting = self.hosting.lock();
         if hosting.local != local {
@@ -139,7 +139,7 @@ impl Kind {
         view
     }
 
-    pub(super) fn property<F: KindProperty>(&self) -> Option<F> {
+    pub(crate) fn property<F: KindProperty>(&self) -> Option<F> {
         self.router.states.get(&self.router.state, F::KEY).and_then(|entry| F::read(&entry))
     }
 
@@ -165,7 +165,8 @@ impl Kind {
                     && (self.router.routes.read().duty(node) != Duty::None
                         || HostStatus::read(&entry).is_some_and(is_current))
             };
-            if [FileStore::KEY, Database::KEY, FormerHighestEpoch::KEY].contains(&&*entry.key)
+            let keys = [FileStore::KEY, Database::KEY, Established::KEY, FormerHighestEpoch::KEY];
+            if keys.contains(&&*entry.key)
                 || matches!(entry.content, Content::Removed { .. })
                 || view.members.keys().any(owns_entry)
             {

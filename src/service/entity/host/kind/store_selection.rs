@@ -3,7 +3,7 @@
 //! The first persistent host that owns shards announces its store in the shared state table. From
 //! then on, a node with a different store, or without a store, runs no entities of the kind.
 //! Otherwise, such a node would start the entities with empty states as soon as the other hosts
-//! were briefly unavailable. A node with a file must also meet the conditions of a [`FileHost`].
+//! were briefly unavailable. The rules of [`Eligibility`] keep the selection across restarts.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,17 +12,17 @@ use super::{Hosting, Kind};
 use crate::diagnostic::Code;
 use crate::node::core::Core;
 use crate::service::entity::host::diagnostics::{FILE_REPLACED, FILE_UNUSED};
-use crate::service::entity::host::file_host::FileHost;
-use crate::service::entity::routing::routing_table::{Database, FileStore};
+use crate::service::entity::host::eligibility::Eligibility;
+use crate::service::entity::routing::routing_table::{Database, Established, FileStore};
 
 impl Kind {
     /// Sets the conditions under which this node is about to host the kind.
-    pub(crate) fn set_file_host(&self, file_host: Option<FileHost>) {
-        *self.file_host.lock() = file_host.map(Arc::new);
+    pub(crate) fn set_eligibility(&self, eligibility: Option<Eligibility>) {
+        *self.eligibility.lock() = eligibility.map(Arc::new);
     }
 
-    pub(crate) fn file_host(&self) -> Option<Arc<FileHost>> {
-        self.file_host.lock().clone()
+    pub(crate) fn eligibility(&self) -> Option<Arc<Eligibility>> {
+        self.eligibility.lock().clone()
     }
 
     /// Offers this node as a host, unless the states are in a store that this node lacks.
@@ -33,17 +33,24 @@ impl Kind {
         }
         let local_store = hosted.offer.store;
         let has_shards = !hosting.machine.stays().is_empty();
-        match self.file_host() {
-            Some(file_host) if !file_host.may_host(&self.name) => {
+        let eligibility = self.eligibility();
+        match &eligibility {
+            Some(eligibility) if !eligibility.may_host(&self.name) => {
                 return hosting.machine.withdraw();
             }
-            Some(file_host) if has_shards => file_host.notice_shards(&self.name),
+            Some(eligibility) if has_shards => eligibility.notice_shards(&self.name),
             _ => {}
         }
         self.has_used_file.fetch_or(has_shards && hosted.has_file, Ordering::Relaxed);
         let file = self.property::<FileStore>();
         let had_file = file.as_ref().is_some_and(|file| file.node == *core.address());
-        match file.map(|file| file.store).or_else(|| Some(self.property::<Database>()?.0)) {
+        let selected = file.map(|file| file.store).or_else(|| Some(self.property::<Database>()?.0));
+        let is_in_use = has_shards && selected.is_none_or(|store| store == local_store);
+        let is_established = is_in_use && eligibility.is_some_and(|host| host.had_data());
+        if is_established && self.property() != Some(Established(local_store)) {
+            self.announce(core, &Established(local_store));
+        }
+        match selected {
             Some(store) if store != local_store && (hosted.has_file || !has_shards) => {
                 hosting.machine.withdraw();
                 self.warn_of_unused_file(hosting, had_file);
