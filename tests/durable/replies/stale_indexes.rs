@@ -188,8 +188,9 @@ async fn audit_reaches_every_state_at_a_bounded_rate() {
     assert!(calls.load(ORDER) < STATES as u64, "{calls:?}");
     sleep(WAIT).await;
     assert!(calls.swap(0, ORDER) >= 1_000);
-    sleep(2 * WAIT).await;
-    assert_eq!(calls.load(ORDER), 0);
+    // An idle host compares at most one page per minute.
+    sleep(599 * SECOND).await;
+    assert!((2_000..=5_000).contains(&calls.load(ORDER)), "{calls:?}");
 
     hosts.deploy(0, |count| if count == 2 { "rare" } else { "any" }.to_owned()).await;
     sleep(WAIT).await;
@@ -207,6 +208,35 @@ async fn state_that_an_old_host_writes_after_the_audit_is_found() {
     hosts.node(1).shutdown(10 * SECOND).await;
     sleep(10 * SECOND).await;
     assert_eq!(hosts.find(0, "rare").await.unwrap(), keys);
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_host_finds_a_state_that_another_function_writes_after_the_audit() {
+    let mut hosts = Hosts::new(2, 0).await;
+    hosts.deploy(1, |_| "any".to_owned()).await;
+    hosts.deploy(0, |count| if count == 2 { "rare" } else { "any" }.to_owned()).await;
+    sleep(WAIT).await;
+    let owner = hosts.node(1).address();
+    let is_owned =
+        |key: &String| hosts.node(0).entity("counter", key).location() == Some(owner.clone());
+    let key = (0..100).map(|key| key.to_string()).find(is_owned).unwrap();
+    hosts.set([(key, 2)]).await;
+    sleep(80 * SECOND).await;
+    assert_eq!((hosts.find(0, "rare").await, hosts.find(1, "rare").await), (None, None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn writing_host_finds_a_mismatch_after_the_audit_sooner() {
+    let mut hosts = Hosts::new(1, 0).await;
+    let tag = Arc::new(AtomicU64::new(0));
+    let current = Arc::clone(&tag);
+    hosts.deploy(0, move |_| current.load(ORDER).to_string()).await;
+    hosts.set([("a".to_owned(), 1)]).await;
+    assert_eq!(hosts.find(0, "0").await.unwrap(), ["a"]);
+    tag.store(1, ORDER);
+    hosts.set([("b".to_owned(), 1)]).await;
+    sleep(30 * SECOND).await;
+    assert_eq!(hosts.find(0, "1").await.unwrap(), ["a", "b"]);
 }
 
 const ORDER: Ordering = Ordering::Relaxed;

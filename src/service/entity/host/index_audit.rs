@@ -2,7 +2,9 @@
 //!
 //! A host compares the stored entries with its own function when it starts, after each build, and
 //! after another host has left. It answers no query before it has compared a sample, and then
-//! compares all other states at a bounded rate.
+//! compares all other states at a bounded rate. The sweep then continues at a lower rate, because
+//! another function, or one that is not pure, may write further states. It is slowest on a host
+//! that writes nothing, but never stops, because a host does not see the writes of other hosts.
 //!
 //! A host that finds a mismatch keeps the state as a *witness*, and
 //! [marks](crate::store::indexes::stale_cursor) the index in the store, which fails the queries on
@@ -28,6 +30,7 @@ use crate::diagnostic::{Code, Diagnostic, Subject};
 use crate::event::OneLine;
 use crate::node::clock::now;
 use crate::service::entity::runtime::turns::indexes::Index;
+use crate::service::entity::storage::persistence::EntityStore;
 use crate::service::entity::storage::upkeep;
 use crate::store::indexes::{
     Fill, IndexChange, IndexRange, IndexStatus, PLACEHOLDER, Scope, first_slot, stale_cursor,
@@ -80,11 +83,14 @@ struct Build {
     next_probe: Instant,
 }
 
-/// A pass over all states, which wraps around after the last slot.
+/// An endless pass over all states, which wraps around after the last slot.
 #[derive(Default)]
 struct Sweep {
     after: String,
+    /// The slots that have not been compared since the last sample.
     slots_left: u32,
+    /// The slots that have not been compared since this host last wrote a state.
+    slots_since_write: u32,
 }
 
 /// Audits the indexes of a kind. Never returns.
@@ -127,6 +133,11 @@ impl Audit<'_> {
     async fn check_all(&mut self) -> Result<(), StoreError> {
         let states = self.states;
         self.update_hosts();
+        if states.runtime.store().is_some_and(EntityStore::take_has_written_state) {
+            for build in self.builds.values_mut() {
+                build.sweep.slots_since_write = FULL_SWEEP;
+            }
+        }
         // The indexer makes the same read, and reports its failure.
         for status in states.registered().await.unwrap_or_default() {
             let mut declared = states.runtime.factory.indexes.iter();
@@ -238,7 +249,8 @@ impl Build {
         } else if self.witness.is_none() && self.needs_sample {
             self.sample(states, index).await?;
             self.needs_sample = false;
-        } else if self.witness.is_none() && self.sweep.slots_left > 0 && self.next_page <= now() {
+            self.next_page = self.next_page.max(now());
+        } else if self.witness.is_none() && self.next_page + self.sweep.pause() <= now() {
             let began = now();
             let scope = Scope::After(self.sweep.after.clone());
             let last = self.search(states, index, scope, SWEEP_STATES).await?;
@@ -261,8 +273,7 @@ impl Build {
                 // Hosts that never run for a whole sweep still reach every state together.
                 self.sweep.after = states.core.entropy.next_u64().to_string();
             }
-            // The sweep begins within a slot, and so must visit that slot twice.
-            self.sweep.slots_left = SLOTS + 1;
+            self.sweep.slots_left = FULL_SWEEP;
         }
         Ok(())
     }
@@ -362,16 +373,31 @@ impl Build {
 }
 
 impl Sweep {
+    /// Returns the additional time before the next page.
+    fn pause(&self) -> Duration {
+        if self.slots_left > 0 {
+            Duration::ZERO
+        } else if self.slots_since_write > 0 {
+            PAUSE_AFTER_WRITES
+        } else {
+            IDLE_PAUSE
+        }
+    }
+
     /// Moves past a page whose last key is `last`, or `None` if no states follow.
     fn advance(&mut self, last: Option<String>) {
         let end = last.as_deref().map_or(SLOTS, |key| slot_of(key).into());
         let passed = end.saturating_sub(first_slot(&self.after).into());
         self.slots_left = self.slots_left.saturating_sub(passed);
+        self.slots_since_write = self.slots_since_write.saturating_sub(passed);
         self.after = last.unwrap_or_default();
     }
 }
 
 const SLOTS: u32 = 1 << u16::BITS;
+
+/// A sweep begins within a slot, and so must visit that slot twice.
+const FULL_SWEEP: u32 = SLOTS + 1;
 
 /// The size of each of the two samples. States are in the order of their hashes, so the first
 /// states are a random choice.
@@ -383,6 +409,13 @@ const SWEEP_STATES: usize = 500;
 
 /// The shortest time between two pages of a sweep, and between two probes.
 const STEP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The pause between two pages until a host has compared all states since its last write.
+const PAUSE_AFTER_WRITES: Duration = Duration::from_secs(10);
+
+/// The pause between two pages on a host that writes nothing. The two reads of a page are few
+/// beside the polls of the index list.
+const IDLE_PAUSE: Duration = Duration::from_secs(60);
 
 /// The shortest time between two rounds.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);

@@ -6,6 +6,7 @@ mod writes;
 use std::any::TypeId;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
@@ -33,6 +34,8 @@ pub(crate) struct EntityStore {
     /// The journals to which the entities emit events.
     journals: Vec<Emitter>,
     collections: Arc<[DeclaredCollection]>,
+    /// Whether a state may have been written since the last round of the index audit.
+    has_written_state: AtomicBool,
 }
 
 /// The content of a commit.
@@ -58,7 +61,14 @@ pub(crate) struct Stored {
 
 impl EntityStore {
     pub(crate) fn new(kind: Arc<str>, store: Store, journals: Vec<Emitter>) -> Self {
-        Self { kind, store, claims: Mutex::default(), journals, collections: Arc::default() }
+        Self {
+            kind,
+            store,
+            claims: Mutex::default(),
+            journals,
+            collections: Arc::default(),
+            has_written_state: AtomicBool::new(false),
+        }
     }
 
     pub(crate) fn with_collections(self, collections: Vec<DeclaredCollection>) -> Self {
@@ -75,6 +85,11 @@ impl EntityStore {
 
     pub(crate) fn store(&self) -> &Store {
         &self.store
+    }
+
+    /// Returns whether a state may have been written since the last call.
+    pub(crate) fn take_has_written_state(&self) -> bool {
+        self.has_written_state.swap(false, Ordering::Relaxed)
     }
 
     pub(crate) fn journal(&self, event_type: TypeId) -> Option<&Emitter> {
@@ -218,6 +233,9 @@ impl EntityStore {
         commit: &Commit<'_>,
     ) -> Result<(), PersistError> {
         self.check_event_types(core, commit.ops).await?;
+        if commit.entries.is_some() {
+            self.has_written_state.store(true, Ordering::Relaxed);
+        }
         self.write_commit((shard, entity), commit).await
     }
 
