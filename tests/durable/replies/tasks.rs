@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tellwire::Store;
 use tellwire::diagnostic::Code;
-use tellwire::entity::{EntitiesError, GaveUp, Task};
+use tellwire::entity::{EntitiesError, GaveUp, MessageOrigin, Task};
 use tellwire::node::{Actor, Context};
 use tellwire::prelude::BoxError;
 use tokio::time::{Instant, sleep};
@@ -321,6 +321,41 @@ async fn gave_up_has_the_text_of_a_panic_and_the_error_before_a_cancellation() {
     bank.run("bob", &[CancelAll]).await;
     let gave_up = bank.outcomes("bob", 1).await.remove(0).unwrap_err();
     assert!(gave_up.is_cancelled && gave_up.error.contains(ERROR), "{gave_up}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn outcome_that_is_sent_to_a_task_is_parked() {
+    struct Parent;
+
+    impl Task for Parent {
+        const KIND: &'static str = "parent";
+        type Input = u64;
+        type Output = u64;
+        type Error = &'static str;
+
+        async fn run(&self, input: u64, _: u128, _: &mut Context) -> Result<u64, Self::Error> {
+            Ok(input)
+        }
+    }
+
+    let node = single_node().await;
+    let store = Store::in_memory();
+    // An entity of the same kind stores the request that a task on an older node could store.
+    let request = async |_: &mut u64, number: u64, cx: &mut Context| {
+        cx.request(&cx.resolve_entity("child", "a"), &number, &number).unwrap();
+        cx.reply(&())
+    };
+    let old = node.entities_with("parent", 0_u64, request).persist_in(&store).start().unwrap();
+    node.entity("parent", "a").ask::<u64, ()>(&7, WAIT).await.unwrap();
+    old.stop(WAIT).await;
+
+    let tasks = node.tasks_of(Parent).persist_in(&store).start().unwrap();
+    let echo = async |_: &mut u64, number: u64, cx: &mut Context| cx.reply(&number);
+    node.entities_with("child", 0_u64, echo).persist_in(&store).start().unwrap();
+    let parked = eventually(async || tasks.parked().await.unwrap().pop()).await;
+    assert_eq!(parked.origin, MessageOrigin::Outcome);
+    tasks.discard(parked.id).await.unwrap();
+    assert!(tasks.pending("a").await.unwrap().is_empty());
 }
 
 #[tokio::test(start_paused = true)]

@@ -77,6 +77,14 @@ impl FailedAttempt {
     fn of_handler(failure: Failure) -> Self {
         Self { failure, kind: FailureKind::Handler }
     }
+
+    /// Parks the outcome at once. As an input, its continuation would run the task again.
+    fn outcome_for_task() -> Self {
+        let text = "a task cannot receive an outcome; start the next step from an entity, and \
+                    discard this message";
+        let failure = Failure { reason: Reason::Undecodable, text: text.to_owned() };
+        Self { failure, kind: FailureKind::Permanent }
+    }
 }
 
 impl<'a> Delivery<'a> {
@@ -293,6 +301,9 @@ impl Task {
             return Ok(false);
         } else if self.access.is_unwanted(delivery.dispatcher, &due.row) {
             self.conclude_row(delivery, &due, Event::Cancel, None);
+            return Ok(true);
+        } else if self.access.is_outcome_for_task(&due.row) {
+            self.conclude_attempt(delivery, &due, FailedAttempt::outcome_for_task());
             return Ok(true);
         } else if admission == Admission::GiveUp {
             let failure = Failure { reason: Reason::ActorStopped, text: CRASHED.to_owned() };

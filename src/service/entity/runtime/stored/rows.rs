@@ -169,16 +169,12 @@ impl Access {
         // A store may hold a limited task whose sender was erased like the sender of a request.
         let is_limited = self.runtime.turns.is_task && is_shared_key(&self.entity.key);
         let sender = || Requester::of(&row.format, &row.message);
-        if is_limited && sender().is_some_and(|sender| sender.is_erased()) {
-            return true;
-        }
-        // A store may hold the outcome of a request that a task has sent.
-        let is_orphaned = self.runtime.turns.is_task && row.format == OUTCOME;
-        if let Some(held_back) = is_orphaned.then(|| self.core.log.admit()).flatten() {
-            let entity = &self.entity;
-            tracing::warn!(?entity, held_back, "deleting an outcome that was sent to a task");
-        }
-        is_orphaned
+        is_limited && sender().is_some_and(|sender| sender.is_erased())
+    }
+
+    /// Returns whether a row is the outcome of a request that a task on an older node has sent.
+    pub(crate) fn is_outcome_for_task(&self, row: &PendingRow) -> bool {
+        self.runtime.turns.is_task && row.format == OUTCOME
     }
 
     pub(crate) fn report_failing(&self, message: &str, row: &PendingRow, error: &str) {
