@@ -110,7 +110,7 @@ impl States {
     }
 
     /// Returns whether an entity has rows that no page contains, because they have another type of
-    /// ID. A database answers this query in the same round trip as a concurrent [`Self::rows`].
+    /// ID.
     pub(crate) async fn hides_rows(&self, key: &Arc<str>, name: &str) -> Result<bool, Refusal> {
         let query = self.collection(name)?.other_type_query(&self.kind.name, key);
         Ok(!self.store.rows(query).await?.rows.is_empty())

@@ -195,7 +195,6 @@ impl RowView {
             if !may_miss_rows {
                 return page.await;
             }
-            // A database answers concurrent reads in one round trip.
             let check = Box::pin(self.check_id_type(turn, collection, &revisions));
             let (checked, page) = tokio::join!(check, page);
             checked.and(page)
