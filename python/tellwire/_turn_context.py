@@ -31,7 +31,7 @@ from tellwire._outputs import read_output
 from tellwire._port import wait
 from tellwire._refs import encode_published
 from tellwire._rows import Rows
-from tellwire._states import encode_checked
+from tellwire._states import encode, encode_checked
 from tellwire._times import EPOCH, duration, since_epoch
 from tellwire._trees import Encoded
 from tellwire._unknown_fields import TurnObjects
@@ -47,6 +47,10 @@ R = TypeVar("R")
 AFTER_FORGET = (
     "cannot add a row or a reminder after `forget`; to start over, reset the state and `clear` the "
     "collections instead"
+)
+CHANGED_AFTER_FORGET = (
+    "cannot change the state after `forget`, which would discard the change; call `forget` last, "
+    "or, to start over, reset the state instead"
 )
 
 
@@ -177,7 +181,9 @@ class EntityContext(TurnContext):
     message. An effect that exceeds a limit fails the turn when the handler returns.
     """
 
-    _is_forgetting = False
+    _state: Any = None
+    _forgotten_state: Encoded | None = None
+    """The state at the latest call of `forget`."""
     _has_added_after_forget = False
     _started_tasks: Counter[str] | None = None
     _rows: Mapping[Collection[Any, Any], Rows[Any, Any]] = MappingProxyType({})
@@ -340,15 +346,17 @@ class EntityContext(TurnContext):
     def forget(self) -> None:
         """Stop the entity after the current message, and delete its state, rows and reminders.
 
-        This includes the changes of the current turn. The turn fails if it puts a row or sets a
-        reminder after this call; to start over with new rows, use `Rows.clear` instead.
+        This includes the earlier changes of the current turn. The turn fails if it changes the
+        state, puts a row or sets a reminder after this call; to start over, reset the state and
+        use `Rows.clear` instead.
         """
-        self._open_effects().append(Effect.forget())
-        self._is_forgetting = True
+        effects = self._open_effects()
+        self._forgotten_state = encode(self._state)
+        effects.append(Effect.forget())
 
     def _check_kept(self) -> None:
         """Fail the turn if `forget` would delete a new row or reminder."""
-        if self._is_forgetting:
+        if self._forgotten_state is not None:
             self._has_added_after_forget = True
             raise Error(AFTER_FORGET)
 

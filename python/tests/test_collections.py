@@ -194,6 +194,31 @@ async def test_put_after_forget_fails_the_turn() -> None:
         assert (await chat.read_rows(LINES)).entries == []
 
 
+async def test_change_of_the_state_after_forget_fails_the_turn() -> None:
+    async def forget_and_change(state, cx) -> None:
+        cx.forget()
+        state.lines = 7
+
+    async def change_and_forget(state, cx) -> None:
+        state.lines = 7
+        cx.forget()
+
+    async def forget_and_reset(state, cx) -> None:
+        cx.forget()
+        state.lines = 0
+
+    host = Host()
+    async with host.node:
+        chat = host.node.entity("chat", "ada")
+        for forget in (change_and_forget, forget_and_reset):
+            await host.run(append)
+            with pytest.raises(tellwire.ActorFailed, match="after `forget`"):
+                await host.run(forget_and_change)
+            assert await chat.read(Count) == Count(1)
+            await host.run(forget)
+            assert await chat.read(Count) is None
+
+
 async def test_invalid_calls_raise_and_stage_nothing() -> None:
     async def misuse(_, cx) -> tellwire.Rows:
         lines, names = cx.rows(LINES), cx.rows(NAMES)

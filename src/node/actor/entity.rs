@@ -79,6 +79,9 @@ impl Context {
     ///
     /// Posts from other senders remain, and start the entity again with its initial state. A turn
     /// fails if it puts a row, sets a reminder or starts a timer after this call.
+    ///
+    /// The state is deleted as the handler leaves it, including changes after this call. To start
+    /// over, assign a new state instead of calling this method.
     pub fn forget(&mut self) {
         if self.entity.is_some() {
             self.staged.deletes_state = true;
