@@ -20,7 +20,11 @@
 //! mailbox has capacity, so the adapter enforces its own limit on messages in flight. A message
 //! counts against the limit until its result is available.
 //!
-//! With the `entities` feature, `adapter::entities` runs an actix actor for each entity key.
+//! With the `entities` feature, `adapter::entities` runs an actix actor for each entity key. Start
+//! these actors with `adapter::actix::start`.
+
+#[cfg(feature = "entities")]
+mod started;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,12 +34,14 @@ use ::actix::{Actor, Addr, Handler, Message, Recipient};
 use tokio::task;
 use tokio::time::sleep;
 
+#[cfg(feature = "entities")]
+pub use self::started::{Started, start};
 use super::ReplyTarget;
 #[cfg(feature = "entities")]
 use super::bridge::BoxedMessage;
 use super::bridge::{AcceptedTypes, Forward, Forwarded, FrameworkActor};
 #[cfg(feature = "entities")]
-use super::entities::{EntitiesOf, Passed, Resident, TurnEnd};
+use super::entities::{EntitiesOf, EntityActor, Passed, Resident, TurnEnd};
 use super::in_flight::{DEFAULT_CAPACITY, InFlightLimit};
 use crate::codec::RemoteMessage;
 use crate::event::Reason;
@@ -85,14 +91,15 @@ impl<A: Actor> ActixActor<A> {
     where
         Addr<A>: Send + Sync,
     {
-        let target =
-            Target { actor: self.actor, in_flight: InFlightLimit::concurrent(self.capacity) };
-        self.accepted.register(node, path, target)
+        self.accepted.register(node, path, Target::new(self.actor, self.capacity))
     }
 }
 
 #[cfg(feature = "entities")]
-impl<A: Actor> EntitiesOf<Addr<A>>
+impl<A: Actor> EntityActor for Started<A> {}
+
+#[cfg(feature = "entities")]
+impl<A: Actor> EntitiesOf<Started<A>>
 where
     Addr<A>: Send + Sync,
 {
@@ -109,9 +116,9 @@ where
 
     /// Returns the regular entity builder for hosting these actors on `node` under the name `kind`.
     pub fn on(self, node: &Node, kind: &str) -> EntitiesBuilder<Passed, Resident> {
-        self.into_builder(node, kind, |actor| Target {
-            actor,
-            in_flight: InFlightLimit::concurrent(DEFAULT_CAPACITY),
+        self.into_builder(node, kind, |Started { address, barrier }| Target {
+            barrier,
+            ..Target::new(address, DEFAULT_CAPACITY)
         })
     }
 }
@@ -120,11 +127,29 @@ where
 struct Target<A: Actor> {
     actor: Addr<A>,
     in_flight: InFlightLimit,
+    #[cfg(feature = "entities")]
+    barrier: Option<started::Barrier>,
+}
+
+impl<A: Actor> Target<A> {
+    fn new(actor: Addr<A>, capacity: usize) -> Self {
+        Self {
+            actor,
+            in_flight: InFlightLimit::concurrent(capacity),
+            #[cfg(feature = "entities")]
+            barrier: None,
+        }
+    }
 }
 
 impl<A: Actor> Clone for Target<A> {
     fn clone(&self) -> Self {
-        Self { actor: self.actor.clone(), in_flight: self.in_flight.clone() }
+        Self {
+            actor: self.actor.clone(),
+            in_flight: self.in_flight.clone(),
+            #[cfg(feature = "entities")]
+            barrier: self.barrier.clone(),
+        }
     }
 }
 
@@ -151,7 +176,11 @@ impl<A: Actor> FrameworkActor for Target<A> {
 
     #[cfg(feature = "entities")]
     async fn end_of_turn(&self, end: TurnEnd) {
-        self.in_flight.end_of_turn(end).await;
+        let Some(barrier) = &self.barrier else { return self.in_flight.latest_finished().await };
+        if end == TurnEnd::Replied {
+            self.in_flight.latest_finished().await;
+        }
+        barrier.pass().await;
     }
 
     /// Waits only for the messages in flight. An actix actor cannot be stopped from outside, and
@@ -182,7 +211,6 @@ where
         let actor = target.actor.clone();
         let node = Arc::clone(cx.core());
         let reply_target = ReplyTarget::new::<M>(asker, cx);
-        let is_ahead = target.in_flight.is_running_ahead(cx);
         target.in_flight.with_permit(move |permit| {
             if !actor.connected() {
                 reply_target.fail(Reason::ActorStopped);
@@ -194,7 +222,6 @@ where
             node.tasks.spawn(async move {
                 match result.await {
                     Ok(result) => reply_target.reply(&result),
-                    Err(_) if is_ahead => reply_target.report_lost(),
                     // The message may have been handled, fully or partially.
                     Err(_) => reply_target.fail(Reason::NoReply),
                 }

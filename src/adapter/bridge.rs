@@ -64,6 +64,11 @@ pub(super) trait FrameworkActor: Clone + Send + Sync + 'static {
     /// Waits until the entity that has forwarded a message may forward the next message.
     #[cfg(feature = "entities")]
     fn end_of_turn(&self, end: TurnEnd) -> impl Future<Output = ()> + Send;
+    /// Returns whether the actor is known to have terminated before it took a forwarded message.
+    #[cfg(feature = "entities")]
+    fn has_dropped_message(&self) -> bool {
+        false
+    }
     /// Stops the actor after its mailbox is drained, and waits for termination.
     fn stop_gracefully(&self) -> impl Future<Output = ()> + Send;
     /// Stops the actor without draining its mailbox, and waits for termination.
@@ -107,12 +112,6 @@ pub(super) trait Forward<T>: Send {
     /// Puts the message into the framework's mailbox, and arranges for `asker` to receive the
     /// reply.
     fn forward(self: Box<Self>, target: &T, asker: Option<ReplyTo>, cx: &Context) -> Forwarded;
-    /// Returns whether the handler may return before the adapter learns the outcome, if the message
-    /// was sent as an ask or as a tell.
-    #[cfg(feature = "entities")]
-    fn may_reply_later(&self, asker: Option<&ReplyTo>) -> bool {
-        asker.is_some()
-    }
 }
 
 /// The result of forwarding a message.

@@ -1,20 +1,19 @@
 //! Entity adapter: entities implemented by actors of other frameworks.
 //!
 //! The entity queues the messages for its key, and forwards each message only after the handler of
-//! the previous message has returned, as far as the framework reveals that. The usual entity limits
-//! therefore apply. A stopping entity first stops its actor, so the successor, on this node or
-//! another, starts only afterwards.
+//! the previous message has returned. The usual entity limits therefore apply. A stopping entity
+//! first stops its actor, so the successor, on this node or another, starts only afterwards.
 
 use std::any::Any;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::bridge::{BoxedMessage, Forwarded, FrameworkActor, report_start_error};
+use super::is_stored;
 use crate::codec::RemoteMessage;
 use crate::node::core::Core;
 use crate::node::peer::reply_to::{CompletionCallback, Unhandled};
@@ -52,9 +51,27 @@ use crate::service::entity::{EntitiesBuilder, EntityId};
 /// the next message starts a new actor.
 ///
 /// An actor may keep an ask and answer it while it handles a later message.
-pub fn entities<R>(spawn: impl Fn(EntityId) -> R + Send + Sync + 'static) -> EntitiesOf<R> {
+pub fn entities<R: EntityActor>(
+    spawn: impl Fn(EntityId) -> R + Send + Sync + 'static,
+) -> EntitiesOf<R> {
     EntitiesOf { spawn: Box::new(spawn), accepted: Vec::new() }
 }
+
+/// An actor that [`entities`] can run, because the adapter learns when its handlers return.
+///
+/// | Framework | Created by |
+/// |---|---|
+/// | kameo | `Spawn::spawn` |
+/// | ractor | `adapter::ractor::spawn` |
+/// | actix | `adapter::actix::start` |
+/// | tower | `adapter::tower` |
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` cannot run an entity",
+    label = "the entity cannot tell when a handler of this actor has returned",
+    note = "start the actor with `adapter::ractor::spawn`, `adapter::actix::start`, \
+            `adapter::tower` or kameo's `Spawn::spawn`"
+)]
+pub trait EntityActor {}
 
 /// A builder that collects the message types accepted by framework-backed entities. `R` is the
 /// framework's actor reference type.
@@ -83,18 +100,12 @@ pub struct Resident {
 }
 
 /// What the turn of an entity waits for.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum TurnEnd {
-    /// The actor has finished with the message.
-    Finished,
-    /// The handler has returned, perhaps without a reply. `timeout` is the kind's `turn_timeout`.
-    BeforeReply {
-        #[cfg_attr(
-            not(any(feature = "actix", feature = "ractor", feature = "tower")),
-            expect(dead_code, reason = "kameo reports the return of a handler")
-        )]
-        timeout: Option<Duration>,
-    },
+    /// The handler has returned, and the actor has replied or dropped the reply.
+    Replied,
+    /// The handler has returned, perhaps without a reply.
+    Returned,
 }
 
 /// Receives the outcome of a post or a reminder, which has no caller.
@@ -109,7 +120,7 @@ trait DynFrameworkActor: Send + Sync {
     fn forward(&self, message: Passed, asker: Option<ReplyTo>, cx: &Context) -> Forwarded;
     fn is_terminated(&self) -> bool;
     fn start_error(&self) -> Option<String>;
-    fn may_reply_later(&self, message: &Passed, asker: Option<&ReplyTo>) -> bool;
+    fn has_dropped_message(&self) -> bool;
     fn end_of_turn(&self, end: TurnEnd) -> UnitFuture<'_>;
     fn stop_gracefully(&self) -> UnitFuture<'_>;
     fn abort(&self) -> UnitFuture<'_>;
@@ -131,9 +142,8 @@ impl<T: FrameworkActor> DynFrameworkActor for T {
         FrameworkActor::start_error(self)
     }
 
-    fn may_reply_later(&self, message: &Passed, asker: Option<&ReplyTo>) -> bool {
-        let message = message.0.downcast_ref::<BoxedMessage<T>>();
-        message.is_some_and(|message| message.may_reply_later(asker))
+    fn has_dropped_message(&self) -> bool {
+        FrameworkActor::has_dropped_message(self)
     }
 
     fn end_of_turn(&self, end: TurnEnd) -> UnitFuture<'_> {
@@ -195,15 +205,6 @@ impl Resident {
         }
         self.is_stopped = true;
     }
-
-    fn turn_end(&self, message: &Passed, asker: Option<&ReplyTo>, cx: &Context) -> TurnEnd {
-        // The commit of the turn consumes a stored message, and contains a stored reply.
-        let is_stored = |asker: &ReplyTo| asker.is_journal_delivery() || asker.is_recording();
-        if asker.is_some_and(is_stored) || !self.actor.may_reply_later(message, asker) {
-            return TurnEnd::Finished;
-        }
-        TurnEnd::BeforeReply { timeout: cx.entity_host().and_then(|host| host.turn_timeout()) }
-    }
 }
 
 impl StoredOutcome {
@@ -242,7 +243,11 @@ impl Actor<Passed> for Resident {
             }
             asker => (asker, None),
         };
-        let end = self.turn_end(&message, asker.as_ref(), cx);
+        let end = if asker.as_ref().is_some_and(is_stored) {
+            TurnEnd::Replied
+        } else {
+            TurnEnd::Returned
+        };
         self.is_busy = true;
         let forwarded = self.actor.forward(message, asker, cx);
         let is_accepted = forwarded.accepted().await;
@@ -259,7 +264,9 @@ impl Actor<Passed> for Resident {
         self.actor.end_of_turn(end).await;
         report_start_error(cx.core(), cx.path(), self.actor.start_error());
         self.is_busy = false;
-        if self.actor.is_terminated() {
+        if self.actor.has_dropped_message() {
+            cx.stop_unhandled();
+        } else if self.actor.is_terminated() {
             cx.stop();
         }
     }

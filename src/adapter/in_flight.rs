@@ -7,8 +7,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{Notify, Semaphore};
 
 use super::bridge::Forwarded;
-#[cfg(feature = "entities")]
-use super::entities::TurnEnd;
 
 /// A limit on the messages that have been forwarded to an actor, and may not have been handled.
 #[derive(Debug, Clone)]
@@ -32,9 +30,6 @@ struct Shared {
     /// The highest number of a finished message.
     finished: AtomicU64,
     has_finished: Notify,
-    /// The value of `finished` when a turn first ended without its message, and that time.
-    #[cfg(feature = "entities")]
-    stall: parking_lot::Mutex<Option<(u64, tokio::time::Instant)>>,
 }
 
 impl InFlightLimit {
@@ -56,47 +51,17 @@ impl InFlightLimit {
         self.0.capacity - self.0.permits.available_permits()
     }
 
-    /// Returns whether an entity is about to forward a message behind an unfinished message, whose
-    /// handler may yet terminate the actor.
-    #[cfg(any(feature = "actix", feature = "ractor"))]
-    #[cfg_attr(not(feature = "entities"), allow(unused_variables, reason = "no entity exists"))]
-    pub(super) fn is_running_ahead(&self, cx: &crate::node::Context) -> bool {
-        #[cfg(feature = "entities")]
-        return cx.entity().is_some() && self.count() > 0;
-        #[cfg(not(feature = "entities"))]
-        false
-    }
-
     /// Waits until no message is in flight.
     #[cfg(any(feature = "actix", feature = "tower"))]
     pub(super) async fn drained(&self) {
         self.until(|| self.count() == 0).await;
     }
 
-    /// Waits until an entity may forward its next message.
-    ///
-    /// The frameworks do not report that a handler has returned, so an actor that keeps a request
-    /// to answer it later looks like a slow actor. The reply may depend on the next message, so the
-    /// entity waits only briefly, and not at all behind another such request. If nothing has
-    /// finished for a whole `turn_timeout`, the entity waits again, so that the timeout can end a
-    /// handler that hangs.
+    /// Waits until the latest message has finished.
     #[cfg(feature = "entities")]
-    pub(super) async fn end_of_turn(&self, end: TurnEnd) {
-        let Shared { forwarded, finished, stall, .. } = &*self.0;
-        let finished = || finished.load(Ordering::Acquire);
-        let latest = forwarded.load(Ordering::Acquire);
-        let handled = self.until(|| finished() >= latest);
-        let TurnEnd::BeforeReply { timeout } = end else { return handled.await };
-        let since = stall.lock().filter(|(number, _)| *number == finished());
-        if since.zip(timeout).is_some_and(|((_, since), timeout)| since.elapsed() >= timeout) {
-            return handled.await;
-        }
-        if self.count() == 1 {
-            drop(tokio::time::timeout(REPLY_WAIT, handled).await);
-        }
-        let now = (finished(), tokio::time::Instant::now());
-        let since = since.filter(|(number, _)| *number == now.0).unwrap_or(now);
-        *stall.lock() = (now.0 < latest).then_some(since);
+    pub(super) async fn latest_finished(&self) {
+        let latest = self.0.forwarded.load(Ordering::Acquire);
+        self.until(|| self.0.finished.load(Ordering::Acquire) >= latest).await;
     }
 
     /// Calls `forward` with a permit as soon as a permit is available. `forward` forwards the
@@ -147,8 +112,6 @@ impl Shared {
             forwarded: AtomicU64::new(0),
             finished: AtomicU64::new(0),
             has_finished: Notify::new(),
-            #[cfg(feature = "entities")]
-            stall: parking_lot::Mutex::default(),
         }
     }
 }
@@ -165,7 +128,3 @@ impl Drop for Permit {
 
 /// The default limit on messages in flight to an actor.
 pub(super) const DEFAULT_CAPACITY: usize = 1024;
-/// How long an entity waits for a reply before it forwards the next message. Most handlers finish
-/// sooner, so a failure of the actor loses no further message.
-#[cfg(feature = "entities")]
-const REPLY_WAIT: std::time::Duration = std::time::Duration::from_millis(50);

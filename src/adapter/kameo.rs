@@ -72,7 +72,7 @@ use super::ReplyTarget;
 use super::bridge::BoxedMessage;
 use super::bridge::{AcceptedTypes, Forward, Forwarded, FrameworkActor};
 #[cfg(feature = "entities")]
-use super::entities::{EntitiesOf, Passed, Resident, TurnEnd};
+use super::entities::{EntitiesOf, EntityActor, Passed, Resident, TurnEnd};
 use crate::codec::RemoteMessage;
 use crate::event::Reason;
 use crate::node::core::Core;
@@ -123,6 +123,9 @@ impl<A: Actor> KameoActor<A> {
         self.accepted.register(node, path, target)
     }
 }
+
+#[cfg(feature = "entities")]
+impl<A: Actor> EntityActor for ActorRef<A> {}
 
 #[cfg(feature = "entities")]
 impl<A: Actor> EntitiesOf<ActorRef<A>> {

@@ -23,7 +23,7 @@ pub mod tower;
 #[cfg(feature = "actix")]
 pub use self::actix::actix;
 #[cfg(feature = "entities")]
-pub use self::entities::{EntitiesOf, Passed, Resident, entities};
+pub use self::entities::{EntitiesOf, EntityActor, Passed, Resident, entities};
 #[cfg(feature = "kameo")]
 pub use self::kameo::kameo;
 #[cfg(feature = "ractor")]
@@ -42,4 +42,15 @@ fn send_reply<R: RemoteMessage>(asker: ReplyTo, reply: &R) {
         // Omit the error's text, which may quote the reply.
         tracing::debug!(manifest = R::MANIFEST, reason = %error.reason(), "failed to send reply");
     }
+}
+
+/// Returns whether a turn must include the reply, because the commit of the turn consumes a stored
+/// message or contains a stored reply.
+#[cfg(any(feature = "entities", feature = "ractor"))]
+fn is_stored(asker: &ReplyTo) -> bool {
+    #[cfg(feature = "entities")]
+    if asker.is_recording() {
+        return true;
+    }
+    asker.is_journal_delivery()
 }

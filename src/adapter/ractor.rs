@@ -22,15 +22,20 @@
 //! ```
 //! ractor's mailboxes are unbounded, so the adapter enforces its own limit on messages in flight.
 //! A message counts against the limit until the actor drops its [`Received`] or uses its reply
-//! port, or does so for a later message.
+//! port, or does so for a later message. If the actor was started with [`spawn`], a message counts
+//! only until its handler returns, so kept asks never use up the limit.
 //!
 //! ractor does not report whether a handler has succeeded. Only a reply therefore confirms a
 //! journal record, or a post or reminder to an entity, and their types need
 //! [`answer`](RactorActor::answer).
 //!
-//! With the `entities` feature, `adapter::entities` runs a ractor actor for each entity key.
+//! With the `entities` feature, `adapter::entities` runs a ractor actor for each entity key. Start
+//! these actors with [`spawn`].
+
+mod spawned;
 
 use std::ops::{Deref, DerefMut};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,14 +43,16 @@ use ::ractor::{
     Actor, ActorCell, ActorProcessingErr, ActorRef, ActorStatus, Message, RpcReplyPort, SpawnErr,
     SupervisionEvent, concurrency,
 };
+use tokio::sync::oneshot;
 use tokio::task;
-use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::ReplyTarget;
+use self::spawned::Tracker;
+pub use self::spawned::{Spawned, spawn};
 use super::bridge::{AcceptedTypes, BoxedMessage, Forward, Forwarded, FrameworkActor};
 #[cfg(feature = "entities")]
-use super::entities::{EntitiesOf, Passed, Resident, TurnEnd};
+use super::entities::{EntitiesOf, EntityActor, Passed, Resident, TurnEnd};
 use super::in_flight::{DEFAULT_CAPACITY, InFlightLimit, Permit};
+use super::{ReplyTarget, is_stored};
 use crate::codec::RemoteMessage;
 use crate::node::{Context, Node, RegisterError, ReplyTo};
 use crate::path::{ActorPath, IntoActorPath};
@@ -55,32 +62,39 @@ use crate::service::watch::{Watch, WatchError};
 
 /// Returns a builder for registering a ractor actor on a node.
 pub fn ractor<T: Message>(actor: &ActorRef<T>) -> RactorActor<T> {
-    RactorActor { actor: actor.clone(), capacity: DEFAULT_CAPACITY, accepted: AcceptedTypes::new() }
+    RactorActor {
+        actor: actor.clone(),
+        tracker: None,
+        capacity: DEFAULT_CAPACITY,
+        accepted: AcceptedTypes::new(),
+    }
 }
 
 /// A builder that collects the message types that a ractor actor accepts through its node.
 #[must_use = "the actor is not registered until `register` is called"]
 pub struct RactorActor<T: Message> {
     actor: ActorRef<T>,
+    tracker: Option<Arc<Tracker<T>>>,
     capacity: usize,
     accepted: AcceptedTypes<Target<T>>,
 }
 
 /// A message delivered by the adapter. Dropping this wrapper signals that the actor has finished
-/// with the message, and an entity forwards its next message only then. To keep the message beyond
-/// its handler, call [`into_inner`](Self::into_inner).
+/// with the message. To keep the message beyond its handler, call
+/// [`into_inner`](Self::into_inner).
 #[derive(Debug)]
 pub struct Received<M> {
     message: M,
-    _permit: Permit,
-    /// Dropped with the message, if a task waits to see whether the message was lost.
-    _guard: Option<DropGuard>,
+    /// `None` if a [`Tracker`] holds the permit.
+    _permit: Option<Permit>,
 }
 
 /// A ractor actor and its limit on messages in flight.
 struct Target<T> {
     actor: ActorRef<T>,
     in_flight: InFlightLimit,
+    /// `None` if the application has spawned the actor itself, which is never so for an entity.
+    tracker: Option<Arc<Tracker<T>>>,
 }
 
 impl<T: Message> RactorActor<T> {
@@ -127,13 +141,17 @@ impl<T: Message> RactorActor<T> {
         node: &Node,
         path: impl IntoActorPath,
     ) -> Result<ActorPath, RegisterError> {
-        let target = Target { actor: self.actor, in_flight: InFlightLimit::serial(self.capacity) };
+        let in_flight = InFlightLimit::serial(self.capacity);
+        let target = Target { actor: self.actor, in_flight, tracker: self.tracker };
         self.accepted.register(node, path, target)
     }
 }
 
 #[cfg(feature = "entities")]
-impl<T: Message> EntitiesOf<ActorRef<T>> {
+impl<T> EntityActor for Spawned<T> {}
+
+#[cfg(feature = "entities")]
+impl<T: Message> EntitiesOf<Spawned<T>> {
     /// Accepts messages of type `M`, like [`RactorActor::accept`].
     pub fn accept<M, F>(self, make: F) -> Self
     where
@@ -155,8 +173,9 @@ impl<T: Message> EntitiesOf<ActorRef<T>> {
 
     /// Returns the regular entity builder for hosting these actors on `node` under the name `kind`.
     pub fn on(self, node: &Node, kind: &str) -> EntitiesBuilder<Passed, Resident> {
-        self.into_builder(node, kind, |actor| Target {
+        self.into_builder(node, kind, |Spawned { actor, tracker }| Target {
             actor,
+            tracker: Some(tracker),
             in_flight: InFlightLimit::serial(DEFAULT_CAPACITY),
         })
     }
@@ -202,17 +221,13 @@ impl<M> DerefMut for Received<M> {
     }
 }
 
-impl<T: Message> Target<T> {
-    /// Sends the message built by `make` as soon as the actor has capacity.
-    fn send(&self, make: impl FnOnce(Permit) -> T + Send + 'static) -> Forwarded {
-        let actor = self.actor.clone();
-        self.in_flight.with_permit(move |permit| actor.send_message(make(permit)).is_ok())
-    }
-}
-
 impl<T> Clone for Target<T> {
     fn clone(&self) -> Self {
-        Self { actor: self.actor.clone(), in_flight: self.in_flight.clone() }
+        Self {
+            actor: self.actor.clone(),
+            in_flight: self.in_flight.clone(),
+            tracker: self.tracker.clone(),
+        }
     }
 }
 
@@ -235,6 +250,10 @@ impl<T: Message> FrameworkActor for Target<T> {
         }
     }
 
+    fn start_error(&self) -> Option<String> {
+        self.tracker.as_ref()?.start_error()
+    }
+
     async fn terminated(&self) -> bool {
         drop(self.actor.wait(None).await);
         // ractor reports a panic only to supervisors.
@@ -242,8 +261,14 @@ impl<T: Message> FrameworkActor for Target<T> {
     }
 
     #[cfg(feature = "entities")]
-    async fn end_of_turn(&self, end: TurnEnd) {
-        self.in_flight.end_of_turn(end).await;
+    async fn end_of_turn(&self, _: TurnEnd) {
+        // The permit of a stored message lasts until the reply.
+        self.in_flight.latest_finished().await;
+    }
+
+    #[cfg(feature = "entities")]
+    fn has_dropped_message(&self) -> bool {
+        self.tracker.as_ref().is_some_and(|tracker| tracker.has_dropped_message())
     }
 
     async fn stop_gracefully(&self) {
@@ -280,10 +305,9 @@ where
         self: Box<Self>,
         target: &Target<T>,
         asker: Option<ReplyTo>,
-        cx: &Context,
+        _: &Context,
     ) -> Forwarded {
         let Self { message, make } = *self;
-        let may_be_lost = asker.is_none() && target.in_flight.is_running_ahead(cx);
         if let Some(asker) = asker.filter(ReplyTo::is_journal_delivery) {
             asker.fail_with(format_args!(
                 "a ractor actor confirms a stored message only by replying; register `{}` with \
@@ -292,26 +316,14 @@ where
             ));
             return Forwarded::Accepted;
         }
-        let watched = may_be_lost.then(|| {
-            (Arc::clone(cx.core()), target.actor.get_cell(), ReplyTarget::new::<M>(None, cx))
-        });
-        target.send(move |permit| {
-            let guard = watched.map(|(node, actor, tell)| {
-                let dropped = CancellationToken::new();
-                let guard = dropped.clone().drop_guard();
-                node.tasks.spawn(async move {
-                    dropped.cancelled().await;
-                    report_if_terminating(&actor, tell).await;
-                });
-                guard
-            });
-            make(Received { message, _permit: permit, _guard: guard })
+        let actor = target.actor.clone();
+        let tracker = target.tracker.clone();
+        target.in_flight.with_permit(move |permit| match tracker {
+            Some(tracker) => {
+                tracker.send(&actor, make(Received { message, _permit: None }), permit)
+            }
+            None => actor.send_message(make(Received { message, _permit: Some(permit) })).is_ok(),
         })
-    }
-
-    #[cfg(feature = "entities")]
-    fn may_reply_later(&self, _: Option<&ReplyTo>) -> bool {
-        false
     }
 }
 
@@ -335,39 +347,36 @@ where
         cx: &Context,
     ) -> Forwarded {
         let Self { message: (message, _), make } = *self;
-        let may_be_lost = asker.is_none() && target.in_flight.is_running_ahead(cx);
-        let watched = may_be_lost.then(|| target.actor.get_cell());
+        let needs_reply = target.tracker.is_none() || asker.as_ref().is_some_and(is_stored);
         let reply_target = ReplyTarget::new::<M>(asker, cx);
         let node = Arc::clone(cx.core());
-        target.send(move |permit| {
+        let actor = target.actor.clone();
+        let tracker = target.tracker.clone();
+        target.in_flight.with_permit(move |permit| {
             let (port, reply) = concurrency::oneshot();
+            let (running, mut returned) = oneshot::channel::<()>();
             node.tasks.spawn(async move {
                 // If the actor drops the port, dropping `reply_target` notifies the caller that
                 // there is no reply.
-                match (reply.await, watched) {
-                    (Ok(reply), _) => reply_target.reply(&reply),
-                    (Err(_), None) => drop(reply_target),
-                    (Err(_), Some(actor)) => {
+                let mut replied = pin!(async move {
+                    if let Ok(reply) = reply.await {
+                        reply_target.reply(&reply);
+                    }
+                });
+                tokio::select! { biased;
+                    () = &mut replied => drop(returned.await),
+                    _ = &mut returned, if !needs_reply => {
                         drop(permit);
-                        report_if_terminating(&actor, reply_target).await;
+                        replied.await;
                     }
                 }
             });
-            make(message, port.into())
+            let message = make(message, port.into());
+            match tracker {
+                Some(tracker) => tracker.send(&actor, message, running),
+                None => actor.send_message(message).is_ok(),
+            }
         })
-    }
-
-    #[cfg(feature = "entities")]
-    fn may_reply_later(&self, _: Option<&ReplyTo>) -> bool {
-        true
-    }
-}
-
-/// Reports a dropped tell as lost if the actor terminates now. ractor drops the messages in the
-/// mailbox just before it announces the termination.
-async fn report_if_terminating(actor: &ActorCell, tell: ReplyTarget) {
-    if actor.wait(Some(TERMINATION_WAIT)).await.is_ok() {
-        tell.report_lost();
     }
 }
 
@@ -428,8 +437,6 @@ impl<T: Message> std::fmt::Debug for RactorActor<T> {
     }
 }
 
-/// How soon after a message was dropped the termination of its actor counts as the cause.
-const TERMINATION_WAIT: Duration = Duration::from_millis(50);
 /// The interval for polling whether an actor has started, because ractor does not notify the
 /// adapter.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::send_reply;
 use crate::codec::RemoteMessage;
-use crate::event::{OneLine, Reason};
+use crate::event::OneLine;
 use crate::node::core::Core;
 use crate::node::{Context, ReplyTo};
 use crate::path::ActorPath;
@@ -46,20 +46,6 @@ impl ReplyTarget {
         }
     }
 
-    /// Reports that the actor has terminated without finishing the message. A tell becomes a dead
-    /// letter, and an ask fails with `NoReply`, because the handler may have run.
-    #[cfg(any(feature = "actix", feature = "ractor"))]
-    pub(super) fn report_lost(self) {
-        let Self::Log { node, path, manifest } = self else { return self.fail(Reason::NoReply) };
-        node.observers.dead_letter(Reason::ActorStopped, 1, || {
-            let mut letter = crate::event::DeadLetter::new(Reason::ActorStopped);
-            letter.target = Some(path);
-            letter.manifest = Some(manifest.to_owned());
-            letter.detail = Some("the actor terminated, and may not have handled this tell".into());
-            letter
-        });
-    }
-
     /// Returns whether the message is a record delivered by a journal.
     #[cfg(feature = "kameo")]
     pub(super) fn is_journal(&self) -> bool {
@@ -67,7 +53,8 @@ impl ReplyTarget {
     }
 
     /// Fails the ask with `reason`. Does nothing for a tell.
-    pub(super) fn fail(self, reason: Reason) {
+    #[cfg(any(feature = "actix", feature = "kameo"))]
+    pub(super) fn fail(self, reason: crate::event::Reason) {
         if let Self::Asker(asker) = self {
             asker.fail(reason);
         }

@@ -13,7 +13,8 @@
 //! shutdown and the next run of a singleton wait for the running requests. If `poll_ready` fails,
 //! the path is released.
 //!
-//! With the `entities` feature, `adapter::entities` runs a service for each entity key.
+//! With the `entities` feature, `adapter::entities` runs a service for each entity key. Its
+//! requests run concurrently too.
 
 use std::fmt::Display;
 use std::future::{Future, poll_fn};
@@ -27,7 +28,7 @@ use tower_service::Service;
 
 use super::bridge::{AcceptedTypes, Forward, Forwarded, FrameworkActor};
 #[cfg(feature = "entities")]
-use super::entities::{EntitiesOf, Passed, Resident, TurnEnd};
+use super::entities::{EntitiesOf, EntityActor, Passed, Resident, TurnEnd};
 use super::in_flight::{DEFAULT_CAPACITY, InFlightLimit};
 use super::send_reply;
 use crate::codec::RemoteMessage;
@@ -74,6 +75,9 @@ impl<S: Send + 'static> TowerActor<S> {
         self.accepted.register(node, path, Target::new(self.service))
     }
 }
+
+#[cfg(feature = "entities")]
+impl<S> EntityActor for TowerActor<S> {}
 
 /// The function `spawn` returns `adapter::tower(service)`.
 #[cfg(feature = "entities")]
@@ -162,7 +166,10 @@ impl<S: Send + 'static> FrameworkActor for Target<S> {
 
     #[cfg(feature = "entities")]
     async fn end_of_turn(&self, end: TurnEnd) {
-        self.in_flight.end_of_turn(end).await;
+        // `call` has returned, and `poll_ready` decides when the service takes the next request.
+        if end == TurnEnd::Replied {
+            self.in_flight.latest_finished().await;
+        }
     }
 
     async fn stop_gracefully(&self) {

@@ -4,9 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use actix::{Arbiter, Handler, ResponseFuture};
-use ractor::{Actor, ActorProcessingErr, ActorRef, ActorRuntime, RpcReplyPort};
+use actix::{
+    ActorContext, ActorFutureExt, Arbiter, AtomicResponse, Handler, ResponseFuture, WrapFuture,
+};
+use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
 use serde::{Deserialize, Serialize};
+use tellwire::adapter::ractor::{Received, Spawned};
 use tellwire::{Node, adapter};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -36,7 +39,11 @@ enum Command {
     Open(Open, RpcReplyPort<u64>),
     Sleep(Sleep, RpcReplyPort<()>),
     FailAfter(u64, RpcReplyPort<()>),
-    Ignore(adapter::ractor::Received<String>),
+    PanicAfter(Received<u32>),
+    /// Makes the actor send itself a `Tick`.
+    Schedule(Received<u8>),
+    /// Takes the given milliseconds, and fails if they are the maximum.
+    Tick(u8),
 }
 
 struct RactorGate;
@@ -56,7 +63,7 @@ impl Actor for RactorGate {
 
     async fn handle(
         &self,
-        _: ActorRef<Command>,
+        myself: ActorRef<Command>,
         command: Command,
         waiting: &mut Self::State,
     ) -> Result<(), ActorProcessingErr> {
@@ -74,7 +81,17 @@ impl Actor for RactorGate {
                 sleep(Duration::from_millis(millis)).await;
                 return Err("the database is down".into());
             }
-            Command::Ignore(text) => drop(text),
+            Command::PanicAfter(millis) => {
+                sleep(Duration::from_millis(millis.into_inner().into())).await;
+                panic!("the database is down");
+            }
+            Command::Schedule(millis) => myself.send_message(Command::Tick(*millis)).unwrap(),
+            Command::Tick(millis) => {
+                sleep(Duration::from_millis(millis.into())).await;
+                if millis == u8::MAX {
+                    return Err("the database is down".into());
+                }
+            }
         }
         Ok(())
     }
@@ -105,8 +122,40 @@ impl Handler<Open> for ActixGate {
     }
 }
 
-fn spawn() -> ActorRef<Command> {
-    ActorRuntime::spawn_instant(None, RactorGate, ()).unwrap().0
+/// Blocks the actor for the given milliseconds, and then stops the actor.
+impl Handler<Sleep> for ActixGate {
+    type Result = AtomicResponse<Self, ()>;
+
+    fn handle(&mut self, Sleep(millis): Sleep, _: &mut Self::Context) -> Self::Result {
+        let slept = sleep(Duration::from_millis(millis)).into_actor(self);
+        AtomicResponse::new(Box::pin(slept.map(|(), _, cx: &mut Self::Context| cx.stop())))
+    }
+}
+
+fn spawn() -> Spawned<Command> {
+    adapter::ractor::spawn(None, RactorGate, ()).unwrap()
+}
+
+fn host_ractor_gates(node: &Node) {
+    let gates = adapter::entities(|_| spawn()).answer(Command::Wait).answer(Command::Open);
+    let gates = gates.answer(Command::FailAfter).accept(Command::PanicAfter);
+    gates.accept(Command::Schedule).on(node, "gate").shards(16).start().unwrap();
+}
+
+async fn host_actix_gates(node: &Node) {
+    let arbiter = run_in_system(Arbiter::current).await;
+    let start = move |_| adapter::actix::start(&arbiter, |_| ActixGate::default());
+    let gates = adapter::entities(start).accept::<Wait>().accept::<Open>().accept::<Sleep>();
+    gates.on(node, "gate").shards(16).start().unwrap();
+}
+
+/// Sends `count` tells and an ask, and checks that one actor gets all of them.
+async fn check_all_arrive(node: &Node, count: u64) {
+    let gate = node.entity("gate", "a");
+    for _ in 0..count {
+        gate.send(&Wait).await.unwrap();
+    }
+    assert_eq!(gate.ask::<_, u64>(&Open, TIMEOUT).await, Ok(count));
 }
 
 async fn check_gate(node: &Node) {
@@ -128,52 +177,84 @@ async fn check_gate(node: &Node) {
 #[tokio::test(start_paused = true)]
 async fn ractor_entity_answers_while_it_handles_a_later_message() {
     let node = start_alone().await;
-    let gates = adapter::entities(|_| spawn()).answer(Command::Wait).answer(Command::Open);
-    gates.on(&node, "gate").shards(16).start().unwrap();
+    host_ractor_gates(&node);
     check_gate(&node).await;
 
-    let gate = node.entity("gate", "a");
+    // The actor keeps more asks than may be in flight.
     let started = Instant::now();
-    for _ in 0..100 {
-        gate.tell(&Wait).unwrap();
-    }
-    assert_eq!(gate.ask::<_, u64>(&Open, TIMEOUT).await, Ok(100));
+    check_all_arrive(&node, 1_100).await;
     assert!(started.elapsed() < Duration::from_secs(1));
 }
 
 #[tokio::test(start_paused = true)]
-async fn tells_behind_a_slow_failing_ractor_handler_become_dead_letters() {
+async fn next_ractor_actor_gets_the_messages_behind_a_slow_failing_handler() {
     let node = start_alone().await;
-    let gates = adapter::entities(|_| spawn()).answer(Command::FailAfter).answer(Command::Sleep);
-    gates.accept(Command::Ignore).on(&node, "gate").shards(16).start().unwrap();
+    host_ractor_gates(&node);
     let gate = node.entity("gate", "a");
-    // A slow handler that succeeds causes no dead letter.
-    for (is_failing, lost) in [(false, 0), (true, 4)] {
-        gate.ask::<_, ()>(&Sleep(1), TIMEOUT).await.unwrap();
-        if is_failing { gate.tell(&200_u64) } else { gate.tell(&Sleep(200)) }.unwrap();
-        for _ in 0..3 {
-            gate.tell(&Sleep(1)).unwrap();
-        }
-        gate.tell(&String::new()).unwrap();
-        sleep(Duration::from_secs(1)).await;
-        assert_eq!(node.stats().dead_letters_total(), lost);
-    }
+    gate.send(&200_u64).await.unwrap();
+    check_all_arrive(&node, 5).await;
+    gate.send(&200_u32).await.unwrap();
+    check_all_arrive(&node, 5).await;
+    assert_eq!(node.stats().dead_letters_total(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn own_message_of_a_ractor_actor_does_not_end_a_turn() {
+    let node = start_alone().await;
+    host_ractor_gates(&node);
+    let gate = node.entity("gate", "a");
+    // The second `Schedule` waits behind the first `Tick`, and the failing message behind the next.
+    gate.send(&100_u8).await.unwrap();
+    gate.send(&100_u8).await.unwrap();
+    gate.send(&200_u64).await.unwrap();
+    check_all_arrive(&node, 5).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn tell_behind_a_failing_own_message_of_a_ractor_actor_is_a_dead_letter() {
+    let node = start_alone().await;
+    host_ractor_gates(&node);
+    let gate = node.entity("gate", "a");
+    gate.send(&u8::MAX).await.unwrap();
+    gate.send(&Wait).await.unwrap();
+    check_all_arrive(&node, 5).await;
+    assert_eq!(node.stats().dead_letters_total(), 1);
 }
 
 #[tokio::test]
 async fn actix_entity_answers_while_it_handles_a_later_message() {
     let node = start_alone().await;
-    let arbiter = run_in_system(Arbiter::current).await;
-    let spawn = move |_| actix::Actor::start_in_arbiter(&arbiter, |_| ActixGate::default());
-    let gates = adapter::entities(spawn).accept::<Wait>().accept::<Open>();
-    gates.on(&node, "gate").shards(16).start().unwrap();
+    host_actix_gates(&node).await;
     check_gate(&node).await;
+    check_all_arrive(&node, 100).await;
+}
+
+#[tokio::test]
+async fn next_actix_actor_gets_the_messages_behind_a_slow_stopping_handler() {
+    let node = start_alone().await;
+    host_actix_gates(&node).await;
+    let gate = node.entity("gate", "a");
+    assert_eq!(gate.ask::<_, u64>(&Open, TIMEOUT).await, Ok(0));
+    let stopped = gate.ask::<_, ()>(&Sleep(200), TIMEOUT);
+    let (stopped, ()) = tokio::join!(stopped, check_all_arrive(&node, 5));
+    assert_eq!(stopped, Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn spawned_ractor_actor_keeps_more_asks_than_its_capacity() {
+    let node = start_alone().await;
+    let gate = spawn().into_builder().answer(Command::Wait).answer(Command::Open);
+    let gate = node.resolve(gate.capacity(2).register(&node, "/user/gate").unwrap()).unwrap();
+    for _ in 0..10 {
+        gate.tell(&Wait).unwrap();
+    }
+    assert_eq!(gate.ask::<_, u64>(&Open, TIMEOUT).await, Ok(10));
 }
 
 #[tokio::test(start_paused = true)]
 async fn kept_reply_ports_do_not_use_up_the_capacity_of_a_ractor_actor() {
     let node = start_alone().await;
-    let gate = adapter::ractor(&spawn()).answer(Command::Wait).answer(Command::Sleep);
+    let gate = adapter::ractor(spawn().actor_ref()).answer(Command::Wait).answer(Command::Sleep);
     let path = gate.answer(Command::Open).capacity(2).register(&node, "/user/gate").unwrap();
     let gate = node.resolve(path).unwrap();
     for _ in 0..10 {
@@ -196,13 +277,14 @@ async fn turn_timeout_ends_a_hanging_ractor_handler_but_not_a_kept_ask() {
     let timeout = Duration::from_secs(1);
     gates.on(&node, "gate").shards(16).turn_timeout(timeout).start().unwrap();
     let gate = node.entity("gate", "a");
-    gate.send(&Wait).await.unwrap();
-    sleep(timeout * 10).await;
-    assert_eq!(gate.ask::<_, u64>(&Open, TIMEOUT).await, Ok(1));
+    for _ in 0..2 {
+        gate.send(&Wait).await.unwrap();
+        sleep(timeout * 10).await;
+    }
+    assert_eq!(gate.ask::<_, u64>(&Open, TIMEOUT).await, Ok(2));
 
     gate.tell(&Sleep(3_600_000)).unwrap();
     sleep(timeout * 2).await;
-    gate.ask::<_, u64>(&Open, TIMEOUT).await.unwrap_err();
     assert_eq!(gate.ask::<_, u64>(&Open, TIMEOUT).await, Ok(0));
     assert_eq!(spawned.load(Ordering::SeqCst), 2);
 }

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use actix::Arbiter;
 use kameo::actor::Spawn;
-use ractor::ActorRuntime;
 use tellwire::adapter::{self, Passed, Resident};
 use tellwire::entity::{EntitiesBuilder, EntityId};
 use tellwire::testkit::reserve_endpoint;
@@ -134,7 +133,7 @@ async fn ractor_actors_work_as_entities() {
         let counters = counters.clone();
         let till = move |_: EntityId| {
             let (sender, _) = mpsc::unbounded_channel();
-            ActorRuntime::spawn_instant(None, RactorTill(sender), counters.till()).unwrap().0
+            adapter::ractor::spawn(None, RactorTill(sender), counters.till()).unwrap()
         };
         let tills = adapter::entities(till).accept(TillMsg::Add).accept(TillMsg::Sleep);
         tills.answer(TillMsg::Count).answer(TillMsg::Close).on(node, "till")
@@ -153,7 +152,7 @@ async fn actix_actors_work_as_entities() {
         let arbiter = arbiter.clone();
         let till = move |_: EntityId| {
             let ((sender, _), till): (_, Till) = (mpsc::unbounded_channel(), counters.till());
-            actix::Actor::start_in_arbiter(&arbiter, |_| ActixTill(till, sender))
+            adapter::actix::start(&arbiter, |_| ActixTill(till, sender))
         };
         let tills = adapter::entities(till).accept::<Add>().accept::<Count>();
         tills.accept::<Sleep>().accept::<Close>().on(node, "till")

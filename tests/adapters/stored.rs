@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kameo::actor::Spawn;
-use ractor::{ActorRef, ActorRuntime};
+use tellwire::adapter::ractor::Spawned;
 use tellwire::adapter::{self, Passed, Resident};
 use tellwire::entity::EntitiesBuilder;
 use tellwire::node::Context;
@@ -15,9 +15,9 @@ use crate::kameo_actors::KameoTill;
 use crate::ractor_actors::{RactorTill, TillMsg};
 use crate::{Add, Count, TIMEOUT, Till, start_alone, wait_until};
 
-fn ractor_till() -> ActorRef<TillMsg> {
+fn ractor_till() -> Spawned<TillMsg> {
     let till = RactorTill(mpsc::unbounded_channel().0);
-    ActorRuntime::spawn_instant(None, till, Till::default()).unwrap().0
+    adapter::ractor::spawn(None, till, Till::default()).unwrap()
 }
 
 /// Posts a message to a till whose sum is 1, and returns whether the post is still stored later.
@@ -48,7 +48,8 @@ async fn is_post_kept(
 #[tokio::test(start_paused = true)]
 async fn ractor_actor_refuses_a_record_that_it_cannot_confirm() {
     let node = start_alone().await;
-    let till = adapter::ractor(&ractor_till()).accept(TillMsg::Add).answer(TillMsg::Count);
+    let till =
+        adapter::ractor(ractor_till().actor_ref()).accept(TillMsg::Add).answer(TillMsg::Count);
     let till = node.resolve(till.register(&node, "/user/till").unwrap()).unwrap();
     let journal = node.journal::<Add>("sales", &Store::in_memory()).unwrap();
     journal.append(&Add(1)).await.unwrap();

@@ -50,9 +50,6 @@ pub(crate) trait EntityHost: Send + Sync {
     /// Returns where turns are committed, or `None` if the kind has neither a state nor a store,
     /// so that there is nothing to roll back, and nothing waits for the end of a turn.
     fn commits(&self) -> Option<Commit>;
-    /// Returns the kind's limit on the duration of a turn.
-    #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor", feature = "tower"))]
-    fn turn_timeout(&self) -> Option<std::time::Duration>;
     /// Returns whether the entities are tasks.
     fn is_task(&self) -> bool;
 }

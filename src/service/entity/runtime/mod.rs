@@ -320,11 +320,6 @@ impl EntityRuntime {
 }
 
 impl EntityHost for EntityRuntime {
-    #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor", feature = "tower"))]
-    fn turn_timeout(&self) -> Option<std::time::Duration> {
-        self.turns.timeout
-    }
-
     fn accepts(&self, message_type: TypeId) -> bool {
         self.decoders.read().accepts(message_type)
     }
