@@ -20,7 +20,8 @@
 use std::fmt::Write;
 
 use crate::codec::format::{
-    add_layout_texts, parse, remove_layout_texts, with_exact, without_exact, without_layouts,
+    add_layout_texts, layout_texts, parse, remove_layout_texts, with_exact, without_exact,
+    without_layouts,
 };
 
 /// What a store knows about the origin of a message.
@@ -41,8 +42,7 @@ impl Attributes {
         if text != format {
             _ = write!(text, " @format={}", compared_format(format).replace(' ', SPACE));
             text.extend(parse(format).any(|written| written.is_exact).then_some(" @exact"));
-            for (hash, layout) in parse(format).filter_map(|it| it.layout_hash.zip(it.layout_text))
-            {
+            for (hash, layout) in layout_texts(format) {
                 _ = write!(text, " @layout={hash:016x}={layout}");
             }
         }
@@ -113,6 +113,13 @@ mod tests {
     fn actual_format_replaces_the_first_format() {
         let (format, attributes) = Attributes::split("bincode:a.v1.Old @actual=bincode:a.v1.New");
         assert_eq!(attributes.append_to(&format), "bincode:a.v1.New");
+    }
+
+    #[test]
+    fn basic_layout_round_trips() {
+        let format = "bincode:a.v1.A ~0000000000000002=tuple(str,u8) !exact \
+            ~0000000000000003=tuple(str,opaque) !exact !evolve";
+        assert_eq!(Attributes::split(&Attributes::default().append_to(format)).0, format);
     }
 
     #[test]

@@ -16,7 +16,7 @@ use parking_lot::{Mutex, RwLock};
 use super::collections::RowChange;
 use super::pending::PendingChange;
 use super::{Backend, StoreError, WriteOp};
-use crate::codec::format::{add_layout_texts, layout_hash, parse, remove_layout_texts};
+use crate::codec::format::{add_layout_texts, layout_hash, layout_texts, remove_layout_texts};
 use crate::deterministic::{HashMap, HashSet};
 
 /// What a process knows about the layouts in one store. Bounded by the stored layouts.
@@ -202,8 +202,7 @@ pub(crate) fn complete(backend: &dyn Backend, mut format: String) -> Result<Stri
 }
 
 fn has_valid_texts(format: &str) -> bool {
-    let mut layouts = parse(format).filter_map(|it| it.layout_hash.zip(it.layout_text));
-    layouts.all(|(hash, text)| layout_hash(text) == hash)
+    layout_texts(format).all(|(hash, text)| layout_hash(text) == hash)
 }
 
 /// The maximum length in bytes of a format that keeps its texts. Every value that has the

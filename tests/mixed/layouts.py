@@ -29,14 +29,18 @@ class LayoutsScenario:
         print("shared database: layouts through a deploy and a rollback", flush=True)
         old = self.start_old()
         require_all(old, "1 2", streak="1", moves="12")
+        require_hours(old, add=1, total=1)
 
         new = self.start_new(old.address)
         eventually(partial(require_shards, new))
         for gateway in (old, new):
             for key in KEYS:
                 require_equal(play(gateway, key, "0 0").moves, "12")
+        require_hours(old, add=2, total=3)
+        require_hours(new, add=3, total=6)
         shut_down(old)
         require_all(new, "3 4", streak="unknown", moves="12,34")
+        require_hours(new, add=4, total=10)
         wait_for_reminders(new)
 
         old = self.start_old(new.address)
@@ -44,6 +48,7 @@ class LayoutsScenario:
         shut_down(new)
         wait_for_reminders(old)
         require_all(old, "5 6", streak="2", moves="12,34,56")
+        require_hours(old, add=5, total=15)
         shut_down(old)
 
 
@@ -59,6 +64,12 @@ def require_all(host: Node, move: str, *, streak: str, moves: str) -> None:
     for key in KEYS:
         game = play(host, key, move)
         require_equal((game.streak, game.moves), (streak, moves))
+
+
+def require_hours(host: Node, *, add: int, total: int) -> None:
+    """Uses an unchanged type, of which the new version traces more than the old version."""
+    for key in KEYS:
+        require_equal(request(host, f"work {key} {add}"), str(total))
 
 
 def wait_for_reminders(host: Node) -> None:

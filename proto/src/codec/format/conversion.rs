@@ -125,6 +125,7 @@ impl Conversion {
             layout_text: Some(&text),
             is_marked: true,
             is_exact: true,
+            basic_layout: None,
             ..self.subject.written()
         };
         let (bytes, nested) = found.into_bytes(mapping);

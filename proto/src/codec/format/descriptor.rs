@@ -1,6 +1,6 @@
 //! Descriptors: what this program knows about one version and codec of a type, without the type.
 
-use super::words::{Written, without_exact};
+use super::words::{Written, for_earlier};
 use crate::codec::fields::{Reencode, Reencoder};
 use crate::codec::framed::LINKED;
 use crate::codec::layout::{Traceable, Traced};
@@ -69,7 +69,7 @@ pub struct Evolution {
 /// ```
 #[must_use]
 pub fn stored_format<M: RemoteMessage>() -> String {
-    without_exact(&const { Descriptor::of::<M>() }.format()).into_owned()
+    for_earlier(&const { Descriptor::of::<M>() }.format())
 }
 
 impl Descriptor {
@@ -228,6 +228,7 @@ impl Descriptor {
             is_marked: self.evolution.is_marked
                 && (has_names(self.codec) || self.traceable.is_some()),
             is_exact: traced.is_some(),
+            basic_layout: traced.and_then(Traced::basic),
         }
     }
 }

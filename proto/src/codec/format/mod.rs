@@ -39,8 +39,8 @@ pub(super) use self::forecast::{Refusal, TypeOutline};
 pub(super) use self::plan::UNTRACEABLE;
 pub use self::plan::{LocalTypes, Usage};
 pub use self::words::{
-    Written, add_layout_texts, fit_format, parse, remove_layout_texts, with_exact, without_exact,
-    without_layouts,
+    Written, add_layout_texts, fit_format, for_earlier, layout_texts, parse, remove_layout_texts,
+    with_exact, without_exact, without_layouts,
 };
 pub use super::fields::FieldCheck;
 #[cfg(feature = "json")]

@@ -291,9 +291,12 @@ impl<'a> PartPlanner<'a> {
 fn writer_layout<'a>(
     written: Written<'a>,
     local: &Descriptor,
-    traced: &Traced,
+    traced: &'static Traced,
     usage: Usage,
 ) -> WriterLayout<'a> {
+    if let Some((_, text)) = traced.basic().filter(|(hash, _)| written.layout_hash == Some(*hash)) {
+        return WriterLayout::Text(text);
+    }
     match (written.layout_hash, written.layout_text, local.evolution.earlier) {
         (Some(hash), ..) if hash == traced.hash() => WriterLayout::Same,
         (_, Some(text), _) => WriterLayout::Text(text),

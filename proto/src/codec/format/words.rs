@@ -22,6 +22,8 @@ pub struct Written<'a> {
     pub is_marked: bool,
     /// Whether a reader must never match a name by its position.
     pub is_exact: bool,
+    /// The hash and the text of the basic layout, which this build prints but never reads.
+    pub(super) basic_layout: Option<(u64, &'a str)>,
 }
 
 /// Returns the types that a format names: first the value's own, then those of its parts.
@@ -35,12 +37,18 @@ pub fn parse(format: &str) -> impl Iterator<Item = Written<'_>> {
         while let Some(word) = words.next_if(|word| !is_wire_name(word)) {
             written.is_marked |= word == EVOLVE;
             written.is_exact |= word == EXACT;
-            if let Some((hash, text)) = parse_layout(word) {
+            // A second layout is the basic layout.
+            if let (None, Some((hash, text))) = (written.layout_hash, parse_layout(word)) {
                 (written.layout_hash, written.layout_text) = (Some(hash), text);
             }
         }
         Some(written)
     })
+}
+
+/// Returns the hash and the text of each layout that a format spells out, including basic layouts.
+pub fn layout_texts(format: &str) -> impl Iterator<Item = (u64, &str)> {
+    format.split(' ').filter_map(parse_layout).filter_map(|(hash, text)| Some((hash, text?)))
 }
 
 /// Reduces each layout in a format to its hash, if `is_kept_elsewhere` returns `true` for the hash
@@ -84,6 +92,15 @@ pub fn without_exact(format: &str) -> Cow<'_, str> {
     Vec::from_iter(format.split(' ').filter(|word| *word != EXACT)).join(" ").into()
 }
 
+/// Returns the words of a format that the option `earlier` needs: all but `!exact` and basic
+/// layouts.
+#[must_use]
+pub fn for_earlier(format: &str) -> String {
+    let mut words = Vec::from_iter(format.split(' ').filter(|word| *word != EXACT));
+    words.dedup_by(|word, previous| parse_layout(word).and(parse_layout(previous)).is_some());
+    words.join(" ")
+}
+
 /// Reverses [`without_exact`], by adding the word to each layout.
 #[must_use]
 pub fn with_exact(format: &str) -> String {
@@ -115,7 +132,7 @@ impl<'a> Written<'a> {
         for word in earlier.split_whitespace() {
             written.schema = written.schema.or(parse_schema(word));
             match parse_layout(word) {
-                Some((_, text)) => written.layout_text = text,
+                Some((_, text)) => written.layout_text = written.layout_text.or(text),
                 None if word.contains('(') => written.layout_text = Some(word),
                 None => {}
             }
@@ -139,7 +156,9 @@ impl fmt::Display for Written<'_> {
         if let Some(schema) = self.schema {
             write!(f, " {schema:016x}")?;
         }
-        if let Some((hash, text)) = self.layout_hash.zip(self.layout_text) {
+        // This build reads the first layout of a type, and the released version reads the last.
+        let layouts = [self.layout_hash.zip(self.layout_text), self.basic_layout];
+        for (hash, text) in layouts.into_iter().flatten() {
             write!(f, " ~{hash:016x}={text}")?;
             if self.is_exact {
                 write!(f, " {EXACT}")?;

@@ -35,19 +35,30 @@ pub(super) enum Finding {
     NoSample,
 }
 
-/// Runs a probe. If the probe fails early, varies the latest sample, which is the likely cause, and
-/// then the earlier samples, because a validator may check a whole struct.
+/// How far a probe searches for samples that a type accepts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Search {
+    /// Tries the first few alternatives of the latest sample. This search yields the
+    /// [basic layout](super::Traced::basic), so its samples and their order must not change.
+    Basic,
+    /// Tries all alternatives, also of the earlier samples, because a validator may check a whole
+    /// struct. Reaches every part that the basic search reaches.
+    Full,
+}
+
+/// Runs a probe. If the probe fails early, varies the latest sample, which is the likely cause.
 pub(super) fn probe(
-    traceable: Traceable,
+    (traceable, search): (Traceable, Search),
     (path, goal): (&[usize], Goal),
     field_names: &FieldNames,
     requests_left: &Cell<usize>,
 ) -> Option<Finding> {
     let mut choices = Vec::new();
-    for _ in 0..MAX_ATTEMPTS {
+    for _ in 0..search.max_attempts() {
         let mut probe = Probe {
             path,
             goal,
+            search,
             field_names,
             frames: Vec::new(),
             choices: &choices,
@@ -64,7 +75,7 @@ pub(super) fn probe(
             return probe.finding;
         }
         let has_rejected_sample = probe.frames.iter().any(|frame| frame.is_sampling);
-        let Some(next) = next_choices(&probe.samples) else {
+        let Some(next) = search.next_choices(&probe.samples) else {
             return has_rejected_sample.then_some(Finding::NoSample);
         };
         choices = next;
@@ -72,12 +83,33 @@ pub(super) fn probe(
     Some(Finding::NoSample)
 }
 
-/// Advances the latest sample that has another alternative, and forgets the samples after it.
-fn next_choices(samples: &[Sample]) -> Option<Vec<usize>> {
-    let varied = samples.iter().rposition(|sample| sample.choice + 1 < sample.alternatives)?;
-    let mut choices: Vec<_> = samples.iter().take(varied + 1).map(|it| it.choice).collect();
-    *choices.last_mut()? += 1;
-    Some(choices)
+impl Search {
+    /// Returns the maximum number of calls for one probe, which allows for a few dozen validated
+    /// samples.
+    fn max_attempts(self) -> usize {
+        match self {
+            Self::Basic => 200,
+            Self::Full => 400,
+        }
+    }
+
+    fn numbers(self) -> &'static [u128] {
+        match self {
+            Self::Basic => &NUMBERS[..BASIC_NUMBERS],
+            Self::Full => &NUMBERS,
+        }
+    }
+
+    /// Advances one sample to its next alternative, and forgets the later samples.
+    fn next_choices(self, samples: &[Sample]) -> Option<Vec<usize>> {
+        let varied = match self {
+            Self::Basic => (samples.last()?.choice + 1 < BASIC_CHOICES).then(|| samples.len() - 1),
+            Self::Full => samples.iter().rposition(|it| it.choice + 1 < it.alternatives),
+        }?;
+        let mut choices: Vec<_> = samples.iter().take(varied + 1).map(|it| it.choice).collect();
+        *choices.last_mut()? += 1;
+        Some(choices)
+    }
 }
 
 /// A value that a probe has made up.
@@ -90,6 +122,7 @@ struct Probe<'a> {
     /// The rest of the path.
     path: &'a [usize],
     goal: Goal,
+    search: Search,
     field_names: &'a FieldNames,
     frames: Vec<Frame>,
     /// For each sample in turn, which of its alternatives is used.
@@ -162,7 +195,7 @@ impl Source<'static> for Probe<'_> {
             Scalar::Char => Value::Char('a'),
             Scalar::Str => Value::Str(self.choose(&TEXTS)?),
             Scalar::Bytes => Value::Bytes(self.choose(&BYTE_STRINGS)?),
-            _ => Value::Unsigned(self.choose(&NUMBERS)?),
+            _ => Value::Unsigned(self.choose(self.search.numbers())?),
         })
     }
 
@@ -250,8 +283,10 @@ fn pick<T: Copy>(alternatives: &[T], choice: usize) -> Result<T, Stop> {
     choice.checked_rem(alternatives.len()).and_then(|it| alternatives.get(it)).copied().ok_or(STOP)
 }
 
-/// The maximum number of calls for one probe, which allows for a few dozen validated samples.
-const MAX_ATTEMPTS: usize = 400;
+/// The number of alternatives that the basic search tries for a sample.
+const BASIC_CHOICES: usize = 11;
+/// The number of integers among which the basic search chooses.
+const BASIC_NUMBERS: usize = 3;
 const MAX_SAMPLE_DEPTH: usize = 16;
 /// Integers that common types accept, including status codes, years and ports.
 const NUMBERS: [u128; 6] = [1, 0, 100, 20, 200, 2000];

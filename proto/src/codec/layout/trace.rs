@@ -9,7 +9,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use super::deserializer::{Container, Request};
-use super::probe::{FieldNames, Finding, Goal, probe};
+use super::probe::{FieldNames, Finding, Goal, Search, probe};
 use super::scalar::Scalar;
 use super::{
     Layout, MAX_DEPTH, MAX_LAYOUT_BYTES, Member, Node, NodeId, Traceable, UNIT, layout_hash,
@@ -25,6 +25,8 @@ pub struct Traced {
     /// The index of the variant with `#[serde(other)]`, for each enum that has one.
     pub(super) catch_alls: BTreeMap<NodeId, usize>,
     opaque: Option<OpaquePart>,
+    /// The hash and the text of the basic layout, if that layout differs.
+    basic: Option<(u64, String)>,
     pub(super) passes_samples: OnceLock<bool>,
 }
 
@@ -49,13 +51,23 @@ impl Traceable {
         {
             return *known;
         }
-        let traced = catch_unwind(AssertUnwindSafe(|| Tracer::trace(self))).ok().flatten();
+        let traced = catch_unwind(AssertUnwindSafe(|| Traced::new(self))).ok().flatten();
         let mut all = TRACED.write().unwrap_or_else(PoisonError::into_inner);
         *all.entry(self.key()).or_insert_with(|| Some(Box::leak(Box::new(traced?))))
     }
 }
 
 impl Traced {
+    fn new(traceable: Traceable) -> Option<Self> {
+        let basic = Tracer::new(traceable, Search::Basic).trace()?;
+        if basic.opaque.is_none() {
+            return Some(basic);
+        }
+        let full = Tracer::new(traceable, Search::Full).trace()?;
+        let basic = (basic.hash != full.hash).then_some((basic.hash, basic.text));
+        Some(Self { basic, ..full })
+    }
+
     /// Returns the text form of the layout.
     #[must_use]
     pub fn text(&self) -> &str {
@@ -68,6 +80,14 @@ impl Traced {
         self.hash
     }
 
+    /// Returns the hash and the text of the *basic layout*, if that layout has more opaque parts.
+    ///
+    /// The released version traces only the basic layout. With `evolve`, that version refuses a
+    /// layout that describes one of its opaque parts, so a format has both layouts.
+    pub(in crate::codec) fn basic(&self) -> Option<(u64, &str)> {
+        self.basic.as_ref().map(|(hash, text)| (*hash, text.as_str()))
+    }
+
     /// Returns the first part that the tracer has not reached, if there is one.
     pub(in crate::codec) fn opaque_part(&self) -> Option<&OpaquePart> {
         self.opaque.as_ref()
@@ -76,7 +96,8 @@ impl Traced {
     /// Traces the type again, and returns the struct and the index of each field that may be
     /// missing. A field that no probe reaches counts as having a default.
     pub(super) fn find_defaults(&self) -> Option<BTreeSet<(NodeId, usize)>> {
-        let mut tracer = Tracer { defaults: Some(BTreeSet::new()), ..Tracer::new(self.traceable) };
+        let mut tracer = Tracer::new(self.traceable, Search::Full);
+        tracer.defaults = Some(BTreeSet::new());
         catch_unwind(AssertUnwindSafe(|| tracer.node())).ok()??;
         tracer.defaults.filter(|_| tracer.nodes == self.layout.nodes)
     }
@@ -84,6 +105,7 @@ impl Traced {
 
 struct Tracer {
     traceable: Traceable,
+    search: Search,
     nodes: Vec<Node>,
     catch_alls: BTreeMap<NodeId, usize>,
     /// The fields that may be missing, if they are wanted.
@@ -110,9 +132,10 @@ struct Untraced {
 }
 
 impl Tracer {
-    fn new(traceable: Traceable) -> Self {
+    fn new(traceable: Traceable, search: Search) -> Self {
         Self {
             traceable,
+            search,
             nodes: Vec::new(),
             catch_alls: BTreeMap::new(),
             defaults: None,
@@ -125,12 +148,11 @@ impl Tracer {
         }
     }
 
-    fn trace(traceable: Traceable) -> Option<Traced> {
-        let mut tracer = Self::new(traceable);
-        tracer.node()?;
-        tracer.nodes.first().filter(|root| **root != Node::Scalar(Scalar::Opaque))?;
-        let Self { catch_alls, opaque, .. } = tracer;
-        let layout = Arc::new(Layout { nodes: tracer.nodes });
+    fn trace(mut self) -> Option<Traced> {
+        self.node()?;
+        self.nodes.first().filter(|root| **root != Node::Scalar(Scalar::Opaque))?;
+        let Self { traceable, nodes, catch_alls, opaque, .. } = self;
+        let layout = Arc::new(Layout { nodes });
         let text = layout.to_text()?;
         Some(Traced {
             traceable,
@@ -139,6 +161,7 @@ impl Tracer {
             text,
             catch_alls,
             opaque,
+            basic: None,
             passes_samples: OnceLock::new(),
         })
     }
@@ -285,7 +308,8 @@ impl Tracer {
     }
 
     fn probe(&self, goal: Goal) -> Option<Finding> {
-        probe(self.traceable, (&self.path, goal), &self.field_names, &self.requests_left)
+        let subject = (self.traceable, self.search);
+        probe(subject, (&self.path, goal), &self.field_names, &self.requests_left)
     }
 }
 

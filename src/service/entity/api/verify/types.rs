@@ -4,7 +4,7 @@ use std::any::Any;
 use std::slice;
 
 use super::report::{StoredRole, VerifyFault};
-use crate::codec::format::without_exact;
+use crate::codec::format::for_earlier;
 use crate::codec::{CodecRegistry, DecodeError, RemoteMessage};
 use crate::format::{self, LocalTypes, Usage};
 use crate::service::entity::pdu::rows::IdType;
@@ -71,9 +71,7 @@ impl Remarks {
     /// Returns the remarks that follow from the format alone.
     fn of(local: LocalTypes<'_>, format: &str) -> Self {
         let undescribed = local.undescribed(format);
-        Self {
-            undescribed: undescribed.iter().map(|own| without_exact(own).into_owned()).collect(),
-        }
+        Self { undescribed: undescribed.iter().map(|own| for_earlier(own)).collect() }
     }
 }
 

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use serde::{Deserialize, Serialize};
 
 use crate::address::Address;
-use crate::codec::format::{add_layout_texts, parse, remove_layout_texts};
+use crate::codec::format::{add_layout_texts, layout_texts, remove_layout_texts};
 use crate::codec::{Bincode, Bytes, DecodeError, RemoteMessage, decode_reply};
 use crate::deterministic::HashMap;
 use crate::diagnostic::Code;
@@ -256,11 +256,7 @@ impl EntityRuntime {
 
 /// Adds the layouts of earlier states to a state's format, and remembers the state's own layouts.
 fn with_layouts(state: Encoded, layouts: &mut BTreeMap<u64, String>) -> Encoded {
-    for written in parse(&state.wire_name) {
-        if let Some((hash, text)) = written.layout_hash.zip(written.layout_text) {
-            layouts.insert(hash, text.to_owned());
-        }
-    }
+    layouts.extend(layout_texts(&state.wire_name).map(|(hash, text)| (hash, text.to_owned())));
     let wire_name = add_layout_texts(&state.wire_name, |hash| layouts.get(&hash)).into_owned();
     Encoded { wire_name, ..state }
 }
