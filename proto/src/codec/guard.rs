@@ -38,7 +38,7 @@ use serde::de::{
 
 #[doc(hidden)]
 pub use self::ignored::take_skipped;
-pub(super) use self::ignored::watch_ignored;
+pub(super) use self::ignored::{Ignored, watch_ignored};
 use self::location::ErrorLocation;
 use super::{CodecFault, shorten};
 

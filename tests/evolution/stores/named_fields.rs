@@ -294,11 +294,141 @@ fn large_values_are_decided_with_a_bounded_number_of_decodings() {
     }
 
     let with_own_name = |id| merge(leaf(id), json!({ format!("extra{id}"): 1 }));
-    let list = Vec::from_iter((0..1000).map(with_own_name));
+    let list = Vec::from_iter((0..400).map(with_own_name));
+    let bytes = encode::<MessagePack>(&json!({ "list": list }));
     COUNT.set(0);
-    assert_eq!(check::<Counted>(Usage::Stored, &[], &json!({ "list": list })), Ok(()));
+    let error = check_bytes::<Counted, MessagePack>(Usage::Stored, &[], &bytes).unwrap_err();
+    assert!(error.contains("new version"), "{error}");
     // A codec may decode twice to locate an error.
-    assert!(COUNT.get() < 3 * 2 * 130, "{}", COUNT.get());
+    assert!(COUNT.get() < 2 * 1030, "{}", COUNT.get());
+}
+
+/// Variants with the same fields, of which only one has lost the alias.
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "type")]
+enum Event {
+    Deposit {
+        id: String,
+        #[serde(alias = "sum")]
+        cents: f64,
+    },
+    Withdrawal {
+        id: String,
+        #[serde(default)]
+        cents: f64,
+    },
+}
+
+#[test]
+fn renamed_field_is_found_behind_any_number_of_aliases() {
+    // An integer is written back as a float, and so does not reappear in the output.
+    for sum in [json!(0.5), json!(5)] {
+        let event = |tag, id| json!({ "type": tag, "id": format!("e{id}"), "sum": sum });
+        let mut list = Vec::from_iter((0..300).map(|id| event("Deposit", id)));
+        assert_accepted::<Vec<Event>>(&[], &json!(list));
+        list.push(event("Withdrawal", 300));
+        assert_refused::<Vec<Event>>("`sum`", &json!(list));
+    }
+}
+
+#[test]
+fn renamed_field_is_found_behind_many_other_names() {
+    #[derive(Serialize, Deserialize)]
+    struct Batch {
+        first: Vec<Tagged>,
+        last: Event,
+    }
+
+    let leaf =
+        |id| json!({ "type": "Leaf", "id": id, "old": "", "optional": 1, format!("extra{id}"): 1 });
+    let first = Vec::from_iter((0..140).map(leaf));
+    let batch = json!({ "first": first, "last": { "type": "Withdrawal", "id": "", "sum": 5 } });
+    let error = check::<Batch>(Usage::Stored, &[], &batch).unwrap_err();
+    assert!(error.contains("`last.sum`"), "{error}");
+}
+
+#[test]
+fn long_list_and_large_map_are_checked() {
+    #[derive(Serialize, Deserialize)]
+    struct Batch {
+        list: Vec<Tagged>,
+        map: HashMap<String, Tagged>,
+        pair: (u8, String),
+    }
+
+    let leaf = |id: u32| {
+        let leaf = json!({ "type": "Leaf", "id": id, "sparse": [], "legacy": true, "gone": id });
+        let name = format!("name-{}", char::from(b'a' + u8::try_from(id % 26).unwrap()));
+        merge(leaf, json!({ if id % 2 == 0 { "old" } else { "aliased" }: name }))
+    };
+    let list = Vec::from_iter((0..10_000).map(leaf));
+    let map = Map::from_iter((0..10_000).map(|id| (format!("key{id}"), leaf(id))));
+    let mut batch = json!({ "list": list, "map": map, "pair": [1, "x".repeat(1 << 20)] });
+    let ignored = &["list.gone", "map.gone"];
+    let check = |usage, batch: &Value| {
+        check_bytes::<Batch, MessagePack>(usage, ignored, &encode::<MessagePack>(batch))
+    };
+    assert_eq!(check(Usage::Stored, &batch), Ok(()));
+    assert_eq!(check(Usage::State, &batch), Ok(()));
+    batch["map"]["key9876"]["option"] = json!(1);
+    assert!(check(Usage::Stored, &batch).unwrap_err().contains("`map.option`"));
+}
+
+#[test]
+fn nested_maps_and_trees_are_checked() {
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    enum Tree {
+        Fork { left: Box<Tree>, right: Box<Tree> },
+        Leaf { event: Event },
+    }
+    type Table = BTreeMap<String, BTreeMap<String, Event>>;
+    fn tree(depth: u8, last: &Value) -> Value {
+        if depth == 0 {
+            return json!({ "type": "Leaf", "event": last });
+        }
+        let left = tree(depth - 1, &json!({ "type": "Deposit", "id": "", "sum": depth }));
+        json!({ "type": "Fork", "left": left, "right": tree(depth - 1, last) })
+    }
+
+    let deposit = json!({ "type": "Deposit", "id": "", "sum": 1 });
+    let withdrawal = json!({ "type": "Withdrawal", "id": "", "sum": 1 });
+    assert_accepted::<Tree>(&[], &tree(8, &deposit));
+    assert_refused::<Tree>("sum`", &tree(8, &withdrawal));
+
+    let row = |row| Map::from_iter((0..40).map(|it| (format!("c{row}x{it}"), deposit.clone())));
+    let mut table = json!(Map::from_iter((0..40).map(|it| (format!("r{it}"), json!(row(it))))));
+    assert_accepted::<Table>(&[], &table);
+    table["r39"]["c39x9"] = withdrawal;
+    assert_refused::<Table>("`sum`", &table);
+}
+
+#[test]
+fn keys_that_this_build_spells_differently_are_accepted() {
+    let entry = |id| format!(r#""caf\u00e9 {id}": {{ "price": {id}.50 }}"#);
+    let map = format!("{{ {} }}", Vec::from_iter((0..1_500).map(entry)).join(", "));
+    let list = Vec::from_iter((0..1_500).map(|id| format!("{{ {} }}", entry(id))));
+    for json in [map, format!("[{}]", list.join(", "))] {
+        for usage in [Usage::Stored, Usage::State] {
+            assert_eq!(check_bytes::<Value, Json>(usage, &[], json.as_bytes()), Ok(()));
+        }
+    }
+}
+
+#[test]
+fn value_that_cannot_be_written_again_is_refused_if_it_has_an_unknown_field() {
+    #[derive(Serialize, Deserialize)]
+    enum Command {
+        #[serde(skip_serializing)]
+        Pay {
+            #[serde(rename = "cents")]
+            _cents: Option<u8>,
+        },
+    }
+
+    assert_accepted::<Command>(&[], &json!({ "Pay": { "cents": 5 } }));
+    assert_refused::<Command>("`sum`", &json!({ "Pay": { "sum": 5 } }));
+    assert_accepted::<Command>(&["sum"], &json!({ "Pay": { "sum": 5 } }));
 }
 
 #[test]
@@ -316,6 +446,24 @@ fn foreign_spellings_are_understood() {
     let indefinite = b"\xbf\x64type\x65Extra\x63new\x9f\x7f\x61a\xff\x80\xff\x65extra\x01\xff";
     assert!(check_bytes::<Tagged, Cbor>(Usage::State, &[], indefinite).is_err());
     assert_eq!(check_bytes::<Tagged, Cbor>(Usage::State, &["new"], indefinite), Ok(()));
+}
+
+#[track_caller]
+fn assert_accepted<T: Serialize + DeserializeOwned + Send + 'static>(
+    ignored: &'static [&'static str],
+    document: &Value,
+) {
+    for usage in [Usage::Stored, Usage::State] {
+        assert_eq!(check::<T>(usage, ignored, document), Ok(()), "{usage:?}");
+    }
+}
+
+#[track_caller]
+fn assert_refused<T: Serialize + DeserializeOwned + Send + 'static>(path: &str, document: &Value) {
+    for usage in [Usage::Stored, Usage::State] {
+        let error = check::<T>(usage, &[], document).unwrap_err();
+        assert!(error.contains(path), "{usage:?}: {error}");
+    }
 }
 
 /// Checks a document in all three codecs, which must agree.

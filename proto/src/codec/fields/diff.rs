@@ -1,11 +1,11 @@
-//! Compares a value as it was read with the same value as this build writes it.
+//! Compares an input with the output that this build writes for the decoded value.
 //!
 //! A difference is only a suspicion. An alias, for example, looks like a dropped and an added
 //! field.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 
 use super::syntax::{Entry, Kind, Value};
 
@@ -17,34 +17,46 @@ pub(super) enum Stop {
     Exhausted,
 }
 
-/// A struct or a map of the value that was read.
+/// A struct or a map of the input.
 pub(super) struct Record<'a> {
     pub(super) value: Value<'a>,
-    /// The entries that only this build writes.
+    /// The entries of the corresponding record in the output.
+    pub(super) written: Vec<Entry<'a>>,
+    /// The entries that only the output has.
     pub(super) added: Vec<Entry<'a>>,
-    /// The number of entries that this build does not write.
-    pub(super) dropped: usize,
-    /// A hash of the names that this build writes and adds, which stands for the Rust type.
-    pub(super) class: u64,
-    /// The first value that this build writes, which is the tag of a tagged enum.
-    pub(super) tag: &'a [u8],
+    /// The added entries by their encoded values.
+    pub(super) added_by_value: BTreeMap<&'a [u8], Entry<'a>>,
+    /// The entries that only the input has, by their encoded values.
+    pub(super) dropped_by_value: BTreeMap<&'a [u8], Entry<'a>>,
+    /// A hash of the written names.
+    pub(super) names: u64,
+    /// A hash of the dropped and the added names.
+    pub(super) differences: u64,
+    /// Whether the output has a corresponding record, and neither record is too large for a struct.
+    may_be_struct: bool,
 }
 
-/// An entry of the value that was read.
+/// An entry of the input.
 #[derive(Clone, Copy)]
 pub(super) struct Place<'a> {
     pub(super) record: Value<'a>,
     pub(super) entry: Entry<'a>,
-    /// Whether this build writes an entry with the same name.
+    /// Whether the output has an entry with the same name.
     pub(super) is_written: bool,
+    /// See [`Record::may_be_field`].
+    pub(super) may_be_field: bool,
+    /// A hash of the names of the entry and of its ancestors.
+    pub(super) path: u64,
+    /// A hash of the record's first written value, if that value may be the tag of an enum.
+    pub(super) tag: u64,
 }
 
 pub(super) trait Visitor<'a> {
-    /// Visits a record before its entries.
-    fn record(&mut self, record: &Record<'a>) -> Result<(), Stop>;
+    /// Visits a record, before the entries of the record.
+    fn record(&mut self, record: &Record<'a>, ancestors: &[Place<'a>]) -> Result<(), Stop>;
 
-    /// Visits an entry that is not null, and that this build does not write. Returns whether the
-    /// content of the entry is visited too.
+    /// Visits an entry that is not null, and that the output lacks. Returns whether to visit the
+    /// content of the entry too.
     fn dropped(
         &mut self,
         record: &Record<'a>,
@@ -52,19 +64,43 @@ pub(super) trait Visitor<'a> {
         ancestors: &[Place<'a>],
     ) -> Result<bool, Stop>;
 
-    /// Visits a text that this build writes as another text, and that may name a variant.
-    fn changed(&mut self, read: Value<'a>, ancestors: &[Place<'a>]) -> Result<(), Stop>;
+    /// Visits a text of the input that may name a variant, if the output has another text.
+    fn changed(
+        &mut self,
+        read: Value<'a>,
+        written: Value<'a>,
+        ancestors: &[Place<'a>],
+    ) -> Result<(), Stop>;
 }
 
-/// Visits the records in which two values differ.
+/// Visits the records in which the input `read` and the output `written` differ.
 pub(super) fn compare<'a>(
     read: Value<'a>,
     written: Value<'a>,
     visitor: &mut dyn Visitor<'a>,
 ) -> Result<(), Stop> {
-    let length = read.bytes.len() + written.bytes.len();
-    let budget = length.saturating_mul(SCANS).saturating_add(FREE_BYTES);
+    let budget = scan_budget(read.bytes.len() + written.bytes.len());
     Walk { visitor, ancestors: Vec::new(), budget }.value(read, Some(written), 0)
+}
+
+/// Returns how many bytes a walk over documents of this total length may scan.
+pub(super) fn scan_budget(length: usize) -> usize {
+    length.saturating_mul(SCANS).saturating_add(FREE_BYTES)
+}
+
+/// Returns whether a value looks like the name of a field or a variant, and not like an ID.
+pub(super) fn is_identifier(value: Value<'_>) -> bool {
+    let is_allowed = |byte: &u8| byte.is_ascii_alphanumeric() || b"_-.:$ ".contains(byte);
+    let text = value.content();
+    value.kind() == Kind::Text
+        && text.len() <= MAX_IDENTIFIER_BYTES
+        && text.first().is_some_and(|first| !first.is_ascii_digit())
+        && text.iter().all(is_allowed)
+        && text.iter().filter(|byte| byte.is_ascii_digit()).count() <= MAX_IDENTIFIER_DIGITS
+}
+
+pub(super) fn hash(value: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
 }
 
 struct Walk<'v, 'a> {
@@ -81,11 +117,11 @@ impl<'a> Walk<'_, 'a> {
         written: Option<Value<'a>>,
         depth: usize,
     ) -> Result<(), Stop> {
-        if read.kind() == Kind::Text && written.is_some_and(|it| may_replace_variant(read, it)) {
-            return self.visitor.changed(read, &self.ancestors);
+        if let Some(written) = written.filter(|written| may_replace_variant(read, *written)) {
+            return self.visitor.changed(read, written, &self.ancestors);
         }
         let written_bytes = written.map_or(&[][..], |written| written.bytes);
-        // No type reads a deeper value, so such a value is inside an unknown field.
+        // No type reads beyond `MAX_DEPTH`, so a deeper value is inside an unknown field.
         if !read.is_container() || read.bytes == written_bytes || depth > MAX_DEPTH {
             return Ok(());
         }
@@ -98,7 +134,7 @@ impl<'a> Walk<'_, 'a> {
         }
     }
 
-    /// Pairs elements by position, or by their first field if a set has changed their order.
+    /// Pairs elements by position, or by the value of the first field if a set has another order.
     fn list(
         &mut self,
         read: Value<'a>,
@@ -113,7 +149,7 @@ impl<'a> Walk<'_, 'a> {
         };
         let by_tag = OnceCell::<BTreeMap<_, _>>::new();
         let index = || elements().filter_map(|it| Some((tag_of(it)?, it))).collect();
-        // A set is shorter if several unknown variants have become one.
+        // A written set is shorter if a catch-all variant has replaced several unknown variants.
         let first_text = elements().next().filter(|element| element.kind() == Kind::Text);
         let mut in_order = elements();
         for element in read.elements() {
@@ -132,15 +168,28 @@ impl<'a> Walk<'_, 'a> {
         written: Option<Value<'a>>,
         depth: usize,
     ) -> Result<(), Stop> {
-        let entries = || written.into_iter().flat_map(Value::entries);
-        let by_name: BTreeMap<_, _> = entries().map(|entry| (entry.name(), entry.value)).collect();
-        let record = Record::new(read, &by_name, entries());
-        self.visitor.record(&record)?;
+        let entries = Vec::from_iter(written.into_iter().flat_map(Value::entries));
+        let by_name: BTreeMap<_, _> = entries.iter().map(|it| (it.name(), it.value)).collect();
+        let record = Record::new(read, &by_name, written.map(|_| entries));
+        self.visitor.record(&record, &self.ancestors)?;
+        let parent = self.ancestors.last().map(|parent| parent.path);
+        let tag = record.written.first().map(|it| it.value).filter(|it| is_identifier(*it));
+        let tag = hash(tag.map(Value::content));
         // The content of an alias is written under one of the added names.
         let mut renamed = record.added.iter().map(|it| it.value).filter(|it| it.is_container());
         for entry in read.entries().filter(|entry| entry.value.kind() != Kind::Null) {
             let mut partner = by_name.get(entry.name()).copied();
-            let place = Place { record: read, entry, is_written: partner.is_some() };
+            if partner.is_some_and(|partner| partner.bytes == entry.value.bytes) {
+                continue;
+            }
+            let place = Place {
+                record: read,
+                entry,
+                is_written: partner.is_some(),
+                may_be_field: record.may_be_field(entry),
+                path: hash((parent, entry.name())),
+                tag,
+            };
             if partner.is_none() {
                 if !self.visitor.dropped(&record, place, &self.ancestors)? {
                     continue;
@@ -159,36 +208,60 @@ impl<'a> Record<'a> {
     fn new(
         read: Value<'a>,
         by_name: &BTreeMap<&'a [u8], Value<'a>>,
-        written: impl Iterator<Item = Entry<'a>>,
+        written: Option<Vec<Entry<'a>>>,
     ) -> Self {
         let mut absent = by_name.clone();
-        let mut dropped = 0;
+        let mut dropped = Vec::new();
         for entry in read.entries() {
             absent.remove(entry.name());
-            dropped += usize::from(!by_name.contains_key(entry.name()));
+            dropped.extend((!by_name.contains_key(entry.name())).then_some(entry));
         }
-        let mut written = written.peekable();
-        let tag = written.peek().map_or(&[][..], |entry| entry.value.bytes);
-        let added = written.filter(|entry| absent.contains_key(entry.name())).collect();
-        let mut class = DefaultHasher::new();
-        for name in by_name.keys().chain(absent.keys()) {
-            name.hash(&mut class);
+        let is_small = dropped.len().max(by_name.len()) <= MAX_FIELDS;
+        let may_be_struct = is_small && written.is_some();
+        let written = written.unwrap_or_default();
+        let added =
+            Vec::from_iter(written.iter().copied().filter(|it| absent.contains_key(it.name())));
+        let by_value =
+            |entries: &[Entry<'a>]| entries.iter().map(|it| (it.value.bytes, *it)).collect();
+        // A sum does not depend on the order of a hash map.
+        let names = |entries: &[Entry<'a>]| {
+            entries.iter().fold(0, |sum: u64, entry| sum.wrapping_add(hash(entry.name())))
+        };
+        Self {
+            value: read,
+            added_by_value: by_value(&added),
+            dropped_by_value: by_value(&dropped),
+            names: names(&written),
+            differences: hash([names(&dropped), names(&added)]),
+            written,
+            added,
+            may_be_struct,
         }
-        Self { value: read, added, dropped, class: class.finish(), tag }
+    }
+
+    /// Returns whether an entry of the record looks like a field, and not like an entry of a map.
+    pub(super) fn may_be_field(&self, entry: Entry<'_>) -> bool {
+        self.may_be_struct && is_identifier(entry.key)
     }
 }
 
-/// A written text that starts with a digit is rather a time or a version that the type renews.
+/// Returns whether `written` may be a catch-all variant that has replaced `read`. A written text
+/// that starts with a digit is more likely a time or a version that the type has renewed.
 fn may_replace_variant(read: Value<'_>, written: Value<'_>) -> bool {
-    written.kind() == Kind::Text
+    read.kind() == Kind::Text
+        && written.kind() == Kind::Text
         && written.content() != read.content()
         && read.bytes.len() <= MAX_VARIANT_BYTES
         && !written.content().first().is_some_and(u8::is_ascii_digit)
 }
 
 const MAX_VARIANT_BYTES: usize = 128;
-const MAX_DEPTH: usize = 128;
-/// How often a walk may scan each byte. A byte is scanned once for each container around it.
+const MAX_IDENTIFIER_BYTES: usize = 64;
+const MAX_IDENTIFIER_DIGITS: usize = 4;
+/// The number of entries beyond which a record is taken for a map.
+const MAX_FIELDS: usize = 128;
+pub(super) const MAX_DEPTH: usize = 128;
+/// How often a walk may scan each byte. A byte is scanned once for each enclosing container.
 const SCANS: usize = 16;
 /// The bytes that a walk may scan in addition, so that a small value may have any depth.
-const FREE_BYTES: usize = 16 << 20;
+const FREE_BYTES: usize = 64 << 20;

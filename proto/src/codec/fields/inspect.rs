@@ -1,14 +1,15 @@
-//! Applies a rule to one value, and chooses the suspicious fields that are probed.
+//! Applies a rule to one value.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use super::diff::{self, Place, Record, Stop, Visitor};
 use super::probe::{Digest, Probes, Reading, name_of, text_of};
 use super::reencode::{Reencode, When};
+use super::shapes::{Marks, Shapes};
+use super::specimen::{Cut, Specimen};
 use super::syntax::{Entry, Syntax, Value};
-use crate::codec::catch_panic;
-use crate::codec::guard::watch_ignored;
+use crate::codec::guard::{Ignored, watch_ignored};
+use crate::codec::{CodecFault, catch_panic};
 
 /// What a reader refuses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,6 +29,7 @@ pub(super) enum Finding {
         unknown: String,
         missing: String,
     },
+    /// The check has reached a limit.
     Undecided,
 }
 
@@ -44,70 +46,163 @@ impl Reader {
     /// Inspects a value. A value that cannot be decoded passes, because its decoder reports it.
     pub(super) fn inspect(&self, rule: Rule, bytes: &[u8]) -> Option<Finding> {
         let when = if rule == Rule::UnknownOrMissing { When::Always } else { When::Skipped };
-        let written = catch_panic(|| (self.reencode)(bytes, when)).ok()??;
+        let written = match catch_panic(|| (self.reencode)(bytes, when)) {
+            Err(CodecFault::Encode(_)) => return self.inspect_unwritable(bytes),
+            result => result.ok()??,
+        };
         if written == bytes || Digest::of(&written) == Digest::of(bytes) {
             return None;
         }
-        let (read, written) = self.syntax.parse(bytes).zip(self.syntax.parse(&written))?;
+        let Some(pair) = self.pair(bytes, &written) else { return Some(Finding::Undecided) };
         let mut survey = Survey::default();
-        let is_complete = diff::compare(read, written, &mut survey).is_ok();
-        let is_suspicious = match rule {
+        let is_complete = pair.compare(&mut survey).is_ok();
+        let differs = match rule {
             Rule::Renamed => survey.has_dropped && !survey.added.is_empty(),
-            Rule::Unknown => {
-                let differs = survey.has_dropped || survey.has_changed;
-                !is_complete || differs && !self.ignores_all_of(bytes)
-            }
+            Rule::Unknown => survey.has_dropped || survey.has_changed,
             Rule::UnknownOrMissing => true,
         };
-        if !is_suspicious {
+        if is_complete && !differs || rule != Rule::UnknownOrMissing && self.ignores_all_of(bytes) {
             return None;
         }
-        let max = if rule == Rule::Renamed { MAX_PROBES_FOR_RENAMES } else { MAX_PROBES };
-        let probes = Probes::new(self.reencode, bytes, written.bytes, max);
-        let mut inspection = Inspection::new(rule, &self.ignored, probes, survey.added);
-        let outcome = diff::compare(read, written, &mut inspection);
-        // Only a value that is written back loses a field that the probes have not reached.
-        let is_undecided = matches!(outcome, Err(Stop::Exhausted)) && rule != Rule::Renamed;
-        inspection.finding.or(is_undecided.then_some(Finding::Undecided))
+        let mut shapes = Shapes::new(rule, &self.ignored, &survey.added, pair.read);
+        let is_complete = pair.compare(&mut shapes).is_ok();
+        let finding = self.probe(rule, pair, &shapes.into_marks());
+        finding.or((!is_complete).then_some(Finding::Undecided))
+    }
+
+    /// Inspects a value that the type reads but cannot write, such as a variant with
+    /// `skip_serializing`. Without an output, any field that the type skips may have been renamed.
+    fn inspect_unwritable(&self, bytes: &[u8]) -> Option<Finding> {
+        let mut paths = self.watch(bytes).paths;
+        paths.retain(|path| !self.ignored.contains(path));
+        let paths = BTreeSet::from_iter(paths.into_iter().take(MAX_PATHS));
+        (!paths.is_empty()).then_some(Finding::Unknown(paths))
+    }
+
+    /// Probes the marked differences, in the smallest document that has all of them.
+    fn probe(&self, rule: Rule, whole: Pair<'_>, marks: &Marks) -> Option<Finding> {
+        if marks.is_empty() {
+            return None;
+        }
+        let length = whole.read.bytes.len();
+        let free = if rule == Rule::Renamed { FREE_BYTES_FOR_RENAMES } else { FREE_BYTES };
+        let max_bytes = length.saturating_mul(DECODINGS).max(free);
+        let is_large = length.saturating_mul(marks.len()) > MAX_BYTES_WITHOUT_SPECIMEN;
+        let cuts = Cut::ALL.into_iter().filter(|_| is_large);
+        for Specimen { bytes, marks } in cuts.filter_map(|cut| cut.apply(whole.read, marks)) {
+            let written = catch_panic(|| (self.reencode)(&bytes, When::Always)).ok().flatten();
+            let pair = written.as_ref().and_then(|written| self.pair(&bytes, written));
+            if let Some(pair) = pair.filter(|pair| pair.differs_at(&marks)) {
+                return self.probe_in(rule, pair, &marks, max_bytes);
+            }
+        }
+        self.probe_in(rule, whole, marks, max_bytes)
+    }
+
+    fn probe_in(
+        &self,
+        rule: Rule,
+        pair: Pair<'_>,
+        marks: &Marks,
+        max_bytes: usize,
+    ) -> Option<Finding> {
+        let mut survey = Survey { marks: Some(marks), ..Survey::default() };
+        let is_surveyed = pair.compare(&mut survey).is_ok();
+        let probes = Probes::new(self.reencode, pair.input, pair.written.bytes, max_bytes);
+        let mut inspection = Inspection::new(rule, &self.ignored, probes, survey.added, marks);
+        let is_complete = pair.compare(&mut inspection).is_ok() && is_surveyed;
+        inspection.finding.or((!is_complete).then_some(Finding::Undecided))
+    }
+
+    fn pair<'a>(&self, input: &'a [u8], output: &'a [u8]) -> Option<Pair<'a>> {
+        Some(Pair { input, read: self.syntax.parse(input)?, written: self.syntax.parse(output)? })
     }
 
     /// Returns whether the guard sees all fields that the type skips, and all of them are ignored.
     fn ignores_all_of(&self, bytes: &[u8]) -> bool {
-        let decode = || catch_panic(|| (self.reencode)(bytes, When::Skipped));
         !self.ignored.is_empty() && {
-            let (_, seen) = watch_ignored(decode);
+            let seen = self.watch(bytes);
             let is_ignored = |path| self.ignored.contains(path);
             !seen.has_buffered && !seen.paths.is_empty() && seen.paths.iter().all(is_ignored)
         }
+    }
+
+    fn watch(&self, bytes: &[u8]) -> Ignored {
+        watch_ignored(|| catch_panic(|| (self.reencode)(bytes, When::Skipped))).1
+    }
+}
+
+/// Returns whether `ignore` lists the keys that lead to an entry.
+pub(super) fn is_listed(ignored: &[String], place: Place<'_>, ancestors: &[Place<'_>]) -> bool {
+    ignored.iter().any(|path| {
+        let mut parents = ancestors.iter().map(|parent| parent.entry.name());
+        let rest = parents
+            .try_fold(path.as_bytes(), |rest, name| rest.strip_prefix(name)?.strip_prefix(b"."));
+        rest == Some(place.entry.name())
+    })
+}
+
+/// An input, and the output that this build writes for it.
+#[derive(Clone, Copy)]
+struct Pair<'a> {
+    /// The bytes of `read`, with any whitespace around them.
+    input: &'a [u8],
+    read: Value<'a>,
+    written: Value<'a>,
+}
+
+impl<'a> Pair<'a> {
+    fn compare(self, visitor: &mut dyn Visitor<'a>) -> Result<(), Stop> {
+        diff::compare(self.read, self.written, visitor)
+    }
+
+    /// Returns whether the input and the output differ at each mark.
+    fn differs_at(self, marks: &'a Marks) -> bool {
+        let mut survey = Survey { marks: Some(marks), ..Survey::default() };
+        self.compare(&mut survey).is_ok() && survey.count == marks.len()
     }
 }
 
 /// The differences of a value, which are found without probes.
 #[derive(Default)]
 struct Survey<'a> {
+    /// The differences to which the survey is limited.
+    marks: Option<&'a Marks>,
+    count: usize,
     has_dropped: bool,
     has_changed: bool,
     added: Added<'a>,
 }
 
 /// For each name that this build adds, the first record that lacks it.
-type Added<'a> = BTreeMap<&'a [u8], (Value<'a>, Entry<'a>)>;
+pub(super) type Added<'a> = BTreeMap<&'a [u8], (Value<'a>, Entry<'a>)>;
+
+impl Survey<'_> {
+    /// Counts a difference, and returns whether the survey covers it.
+    fn covers(&mut self, value: Value<'_>) -> bool {
+        let is_covered = self.marks.is_none_or(|marks| marks.contains(&value.start));
+        self.count += usize::from(is_covered);
+        is_covered
+    }
+}
 
 impl<'a> Visitor<'a> for Survey<'a> {
-    fn record(&mut self, record: &Record<'a>) -> Result<(), Stop> {
-        for entry in record.added.iter().take(MAX_PROBES.saturating_sub(self.added.len())) {
-            self.added.entry(entry.name()).or_insert((record.value, *entry));
+    fn record(&mut self, record: &Record<'a>, _: &[Place<'a>]) -> Result<(), Stop> {
+        if !record.added.is_empty() && self.covers(record.value) {
+            for entry in &record.added {
+                self.added.entry(entry.name()).or_insert((record.value, *entry));
+            }
         }
         Ok(())
     }
 
-    fn dropped(&mut self, _: &Record<'a>, _: Place<'a>, _: &[Place<'a>]) -> Result<bool, Stop> {
-        self.has_dropped = true;
+    fn dropped(&mut self, _: &Record<'a>, place: Place<'a>, _: &[Place<'a>]) -> Result<bool, Stop> {
+        self.has_dropped |= self.covers(place.entry.key);
         Ok(true)
     }
 
-    fn changed(&mut self, _: Value<'a>, _: &[Place<'a>]) -> Result<(), Stop> {
-        self.has_changed = true;
+    fn changed(&mut self, read: Value<'a>, _: Value<'a>, _: &[Place<'a>]) -> Result<(), Stop> {
+        self.has_changed |= self.covers(read);
         Ok(())
     }
 }
@@ -117,11 +212,11 @@ struct Inspection<'a> {
     ignored: &'a [String],
     probes: Probes<'a>,
     added: Added<'a>,
-    sampler: Sampler,
-    /// The names of unknown fields, whose content needs no inspection.
-    unknown: BTreeSet<&'a [u8]>,
-    /// The names of fields that this build writes, but does not read.
-    computed: BTreeSet<&'a [u8]>,
+    marks: &'a Marks,
+    /// The paths of unknown fields, whose content needs no inspection.
+    unknown: BTreeSet<u64>,
+    /// The paths of fields that this build writes, but does not read.
+    computed: BTreeSet<u64>,
     /// The first missing field of each probed record, by the offset of the record.
     missing: BTreeMap<usize, Option<String>>,
     /// Whether each probed ancestor belongs to a map, by the offset of its key.
@@ -130,9 +225,8 @@ struct Inspection<'a> {
 }
 
 impl<'a> Visitor<'a> for Inspection<'a> {
-    fn record(&mut self, record: &Record<'a>) -> Result<(), Stop> {
-        let is_checked = self.rule == Rule::UnknownOrMissing && !record.added.is_empty();
-        if is_checked && self.sampler.admits(&[], &[], record, &self.probes) {
+    fn record(&mut self, record: &Record<'a>, _: &[Place<'a>]) -> Result<(), Stop> {
+        if self.rule == Rule::UnknownOrMissing && self.marks.contains(&record.value.start) {
             if let Some(name) = self.missing_in(record)? {
                 self.finding = Some(Finding::Missing(name));
                 return Err(Stop::Decided);
@@ -147,30 +241,28 @@ impl<'a> Visitor<'a> for Inspection<'a> {
         place: Place<'a>,
         ancestors: &[Place<'a>],
     ) -> Result<bool, Stop> {
-        let name = place.entry.name();
-        let may_be_renamed = !record.added.is_empty() || self.added.contains_key(name);
-        if self.is_computed(ancestors) {
+        if self.is_computed(ancestors) || is_listed(self.ignored, place, ancestors) {
             return Ok(false);
         }
-        let parent = ancestors.last().map_or(&[][..], |parent| parent.entry.name());
-        if (self.rule != Rule::Renamed || may_be_renamed)
-            && self.sampler.admits(name, parent, record, &self.probes)
-        {
-            self.unknown.remove(name);
+        if self.marks.contains(&place.entry.key.start) {
+            self.unknown.remove(&place.path);
             if self.rule == Rule::Renamed {
                 self.check_renamed(record, place, ancestors)?;
             } else {
                 self.check_unknown(record, place, ancestors)?;
             }
         }
-        Ok(!self.unknown.contains(name))
+        Ok(!self.unknown.contains(&place.path))
     }
 
-    fn changed(&mut self, read: Value<'a>, ancestors: &[Place<'a>]) -> Result<(), Stop> {
-        let field = ancestors.last().map_or(&[][..], |field| field.entry.name());
-        if self.rule != Rule::Renamed
+    fn changed(
+        &mut self,
+        read: Value<'a>,
+        _: Value<'a>,
+        ancestors: &[Place<'a>],
+    ) -> Result<(), Stop> {
+        if self.marks.contains(&read.start)
             && !self.is_computed(ancestors)
-            && self.sampler.admits_text(field, read, &self.probes)
             && self.probes.is_unknown_variant(read)?
         {
             self.report_variant(read, ancestors)?;
@@ -180,13 +272,19 @@ impl<'a> Visitor<'a> for Inspection<'a> {
 }
 
 impl<'a> Inspection<'a> {
-    fn new(rule: Rule, ignored: &'a [String], probes: Probes<'a>, added: Added<'a>) -> Self {
+    fn new(
+        rule: Rule,
+        ignored: &'a [String],
+        probes: Probes<'a>,
+        added: Added<'a>,
+        marks: &'a Marks,
+    ) -> Self {
         Self {
             rule,
             ignored,
             probes,
             added,
-            sampler: Sampler::default(),
+            marks,
             unknown: BTreeSet::new(),
             computed: BTreeSet::new(),
             missing: BTreeMap::new(),
@@ -196,7 +294,7 @@ impl<'a> Inspection<'a> {
     }
 
     fn is_computed(&self, ancestors: &[Place<'a>]) -> bool {
-        let is_computed = |it: &Place<'_>| it.is_written && self.computed.contains(it.entry.name());
+        let is_computed = |it: &Place<'_>| it.is_written && self.computed.contains(&it.path);
         !self.computed.is_empty() && ancestors.iter().any(is_computed)
     }
 
@@ -209,8 +307,8 @@ impl<'a> Inspection<'a> {
         if let Some(path) = self.unknown_path(place, ancestors)? {
             return self.report(path);
         }
-        let may_be_variant = !record.added.is_empty() && !self.unknown.contains(place.entry.name());
-        if may_be_variant && self.probes.has_spare() && self.probes.has_unknown_key(place)? {
+        let may_be_variant = !record.added.is_empty() && !self.unknown.contains(&place.path);
+        if may_be_variant && self.probes.has_unknown_key(place)? {
             return self.report_variant(place.entry.key, ancestors);
         }
         Ok(())
@@ -239,12 +337,12 @@ impl<'a> Inspection<'a> {
         place: Place<'a>,
         ancestors: &[Place<'a>],
     ) -> Result<(), Stop> {
+        let Some(unknown) = self.unknown_path(place, ancestors)? else { return Ok(()) };
         let mut missing = self.missing_in(record)?;
         if let (None, Some(&(other, added))) = (&missing, self.added.get(place.entry.name())) {
             missing = self.probes.is_missing(other, added)?.then(|| name_of(added));
         }
         let Some(missing) = missing else { return Ok(()) };
-        let Some(unknown) = self.unknown_path(place, ancestors)? else { return Ok(()) };
         self.finding = Some(Finding::Renamed { unknown, missing });
         Err(Stop::Decided)
     }
@@ -272,13 +370,8 @@ impl<'a> Inspection<'a> {
         place: Place<'a>,
         ancestors: &[Place<'a>],
     ) -> Result<Option<String>, Stop> {
-        let keys = ancestors.iter().chain([&place]).map(|it| name_of(it.entry));
-        if self.ignored.contains(&Vec::from_iter(keys).join(".")) {
-            self.unknown.insert(place.entry.name());
-            return Ok(None);
-        }
         let Reading::Unread(mut path) = self.probes.reading(place)? else { return Ok(None) };
-        self.unknown.insert(place.entry.name());
+        self.unknown.insert(place.path);
         if path.is_none() {
             path = self.parent_path(ancestors)?.map(|parent| parent + &name_of(place.entry));
         }
@@ -296,7 +389,7 @@ impl<'a> Inspection<'a> {
                     self.probes.is_in_map(*place)?
                 }
                 None => {
-                    self.computed.extend(place.is_written.then(|| place.entry.name()));
+                    self.computed.extend(place.is_written.then_some(place.path));
                     return Ok(None);
                 }
             };
@@ -309,70 +402,13 @@ impl<'a> Inspection<'a> {
     }
 }
 
-/// Chooses the fields to probe, because a probe for each element of a list would take quadratic
-/// time. Each name is probed. While probes are spare, so is each name in each type of record, then
-/// in each variant and parent, and then a few more times.
-#[derive(Default)]
-struct Sampler {
-    seen: BTreeSet<u64>,
-    variants: usize,
-    repeats: usize,
-}
-
-impl Sampler {
-    fn admits(
-        &mut self,
-        name: &[u8],
-        parent: &[u8],
-        record: &Record<'_>,
-        probes: &Probes<'_>,
-    ) -> bool {
-        // The keys of a large map, which this build may spell differently, count as one name.
-        let name = (record.dropped <= MAX_FIELDS).then_some(name);
-        let hasher = BuildHasherDefault::<DefaultHasher>::default();
-        let variant = [parent, record.tag].map(|it| it.get(..MAX_TAG_BYTES).unwrap_or(it));
-        let classes = [
-            hasher.hash_one(name),
-            hasher.hash_one((name, record.class)),
-            hasher.hash_one((name, record.class, variant)),
-        ];
-        self.admits_classes(classes, probes)
-    }
-
-    /// Like `admits`, for a changed text in a field.
-    fn admits_text(&mut self, field: &[u8], text: Value<'_>, probes: &Probes<'_>) -> bool {
-        let hasher = BuildHasherDefault::<DefaultHasher>::default();
-        let field = field.get(..MAX_TAG_BYTES).unwrap_or(field);
-        let classes = [0, hasher.hash_one(field), hasher.hash_one((field, text.bytes))];
-        self.admits_classes(classes, probes)
-    }
-
-    fn admits_classes(&mut self, classes: [u64; 3], probes: &Probes<'_>) -> bool {
-        let take = |count: &mut usize, max| {
-            *count += 1;
-            *count <= max
-        };
-        let is_admitted = match classes.iter().position(|class| !self.seen.contains(class)) {
-            Some(0) => true,
-            _ if !probes.has_spare() => false,
-            Some(1) => true,
-            Some(_) => take(&mut self.variants, MAX_VARIANTS),
-            None => take(&mut self.repeats, MAX_REPEATS),
-        };
-        if is_admitted {
-            self.seen.extend(classes);
-        }
-        is_admitted
-    }
-}
-
-const MAX_PROBES: usize = 1024;
-/// The limit for messages and records, which any peer can send.
-const MAX_PROBES_FOR_RENAMES: usize = 128;
+/// How many times the length of a value its probes may decode in total.
+const DECODINGS: usize = 32;
+/// The bytes that the probes of a smaller value may decode.
+const FREE_BYTES: usize = 64 << 20;
+/// The same limit for messages and records, which any peer can send.
+const FREE_BYTES_FOR_RENAMES: usize = 16 << 20;
+/// The bytes that probes decode faster than a specimen is made.
+const MAX_BYTES_WITHOUT_SPECIMEN: usize = 16 << 10;
 /// The number of unknown fields that an error lists.
 const MAX_PATHS: usize = 32;
-/// The number of dropped entries beyond which a record is taken for a map.
-const MAX_FIELDS: usize = 128;
-const MAX_VARIANTS: usize = 32;
-const MAX_REPEATS: usize = 4;
-const MAX_TAG_BYTES: usize = 64;

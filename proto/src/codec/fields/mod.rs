@@ -3,12 +3,15 @@
 //! The guard notices whether a type has skipped a value, or has buffered one, as serde does for
 //! tagged enums and `flatten`. Only then is the decoded value encoded again and compared with the
 //! input. The fields that differ are probed: the input is changed in that field and decoded again.
-//! The number of probes is limited, so the work is proportional to the input.
+//! One field of each shape is probed, in a short copy of the input. The work is limited, and a
+//! value that needs more is refused.
 
 mod diff;
 mod inspect;
 mod probe;
 mod reencode;
+mod shapes;
+mod specimen;
 mod syntax;
 
 use std::sync::Arc;
@@ -215,9 +218,12 @@ fn describe(finding: &Finding, manifest: &str) -> String {
                  add `ignore(\"{unknown}\")` if the field was removed"
             )
         }
-        Finding::Undecided => "too many fields differ from those that this build writes, so it \
-            cannot tell whether it would lose one; give the changed type a new version"
-            .to_owned(),
+        Finding::Undecided => {
+            "the value differs in too many ways from what this build writes, so a \
+            lost field cannot be ruled out; split the value, write the fields as this build does, \
+            or give the changed type a new version"
+                .to_owned()
+        }
     }
 }
 

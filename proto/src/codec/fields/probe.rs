@@ -1,4 +1,4 @@
-//! Probes, which decode a changed copy of a value to learn how the type treats one of its fields.
+//! Probes, which decode a changed copy of a value to learn how the type treats a field.
 
 use super::diff::{Place, Stop};
 use super::reencode::{Reencode, When};
@@ -10,16 +10,17 @@ pub(super) struct Probes<'a> {
     reencode: Reencode,
     document: &'a [u8],
     written: &'a [u8],
-    /// The digest of what the unchanged document is written as, unless that varies.
+    /// The digest of the output for the unchanged document, or `None` if that output varies.
     expected: Option<Digest>,
-    limit: usize,
-    used: usize,
+    /// The number of probes that may still run.
+    remaining: usize,
 }
 
 /// How a type treats an entry.
 pub(super) enum Reading {
     Read,
-    /// The entry has no effect. The guard knows its path unless serde has buffered the entry.
+    /// The entry has no effect. The guard knows the entry's path, unless serde has buffered the
+    /// entry.
     Unread(Option<String>),
 }
 
@@ -28,22 +29,19 @@ pub(super) enum Reading {
 pub(super) struct Digest([usize; 256]);
 
 impl<'a> Probes<'a> {
+    /// Creates probes that together decode about `max_bytes` at most.
     pub(super) fn new(
         reencode: Reencode,
         document: &'a [u8],
         written: &'a [u8],
-        max: usize,
+        max_bytes: usize,
     ) -> Self {
-        let limit = (MAX_BYTES / document.len().max(1)).min(max).max(MIN_PROBES);
-        Self { reencode, document, written, expected: Some(Digest::of(written)), limit, used: 0 }
+        let remaining = (max_bytes / document.len().max(1)).min(MAX_PROBES);
+        Self { reencode, document, written, expected: Some(Digest::of(written)), remaining }
     }
 
-    /// Returns whether enough probes remain for one that only confirms an earlier result.
-    pub(super) fn has_spare(&self) -> bool {
-        self.used < self.limit / 2
-    }
-
-    /// An entry is unread if neither another type of value nor its absence affects decoding.
+    /// An entry is unread if decoding is affected neither by a value of another type nor by the
+    /// absence of the entry.
     pub(super) fn reading(&mut self, place: Place<'_>) -> Result<Reading, Stop> {
         let Entry { key, value } = place.entry;
         let written = self.replace(value, &other_type(value))?;
@@ -58,8 +56,8 @@ impl<'a> Probes<'a> {
         Ok(Reading::Unread(parent.map(|parent| format!("{parent}{}", name_of(place.entry)))))
     }
 
-    /// Returns whether the type would read a field that it adds to a record. That excludes a
-    /// computed field, and a field that the record has under an alias.
+    /// Returns whether the type would read the field `added` if `record` had that field. A computed
+    /// field is not missing, and neither is a field that the record has under an alias.
     pub(super) fn is_missing(&mut self, record: Value<'_>, added: Entry<'_>) -> Result<bool, Stop> {
         let with = |value: &[u8]| {
             let entries = record.entries().map(Entry::encoded);
@@ -72,8 +70,8 @@ impl<'a> Probes<'a> {
         self.is_affected(written)
     }
 
-    /// Returns whether a text has disappeared, and any other text would have been read alike, as by
-    /// a variant with `#[serde(other)]`.
+    /// Returns whether the output has lost `text`, and the type reads an arbitrary text in the same
+    /// way, as a variant with `#[serde(other)]` does.
     pub(super) fn is_unknown_variant(&mut self, text: Value<'_>) -> Result<bool, Stop> {
         let written = self.replace(text, &text.syntax.text(MARKER))?;
         let count =
@@ -81,8 +79,8 @@ impl<'a> Probes<'a> {
         Ok(!self.is_affected(written)? && count(self.written) < count(self.document))
     }
 
-    /// Returns whether the key of an entry that the type reads is an unknown variant. Unlike a
-    /// field that is read but not written, such an entry leaves a trace.
+    /// Returns whether the key of an entry that the type reads is an unknown variant. Removing
+    /// such an entry changes the output, unlike removing a field that is read but not written.
     pub(super) fn has_unknown_key(&mut self, place: Place<'_>) -> Result<bool, Stop> {
         let key = place.entry.key;
         let renamed = self.replace(key, &key.syntax.text(MARKER))?;
@@ -110,12 +108,13 @@ impl<'a> Probes<'a> {
         self.replace(record, &record.syntax.map(others.map(Entry::encoded)))
     }
 
+    /// Returns whether the output of a probe shows that the change has affected decoding.
     fn is_affected(&mut self, written: Option<Vec<u8>>) -> Result<bool, Stop> {
         let Some(written) = written.filter(|written| !has_marker(written)) else { return Ok(true) };
         if self.expected.as_ref().is_none_or(|expected| *expected == Digest::of(&written)) {
             return Ok(false);
         }
-        // A default such as the current time differs without any change.
+        // A default such as the current time changes the output even for the unchanged document.
         let again = self.run(self.document)?.map(|written| Digest::of(&written));
         if again != self.expected {
             self.expected = None;
@@ -129,12 +128,9 @@ impl<'a> Probes<'a> {
         self.run(&[before, new, after].concat())
     }
 
-    /// Returns what a document is written as, or `None` if the type refuses the document.
+    /// Returns the output for a document, or `None` if the type refuses the document.
     fn run(&mut self, document: &[u8]) -> Result<Option<Vec<u8>>, Stop> {
-        if self.used == self.limit {
-            return Err(Stop::Exhausted);
-        }
-        self.used += 1;
+        self.remaining = self.remaining.checked_sub(1).ok_or(Stop::Exhausted)?;
         Ok(catch_panic(|| (self.reencode)(document, When::Always)).ok().flatten())
     }
 }
@@ -149,7 +145,7 @@ impl Digest {
     }
 }
 
-/// Returns the name of an entry, as a path spells it.
+/// Returns the name of an entry, in the spelling of a path.
 pub(super) fn name_of(entry: Entry<'_>) -> String {
     text_of(entry.key)
 }
@@ -171,6 +167,4 @@ fn has_marker(bytes: &[u8]) -> bool {
 /// A text that no value contains by chance.
 const MARKER: &str = "tellwireprobeqzx";
 const MAX_NAME_BYTES: usize = 256;
-/// The total size of the probes of a value, unless that would leave fewer than `MIN_PROBES`.
-const MAX_BYTES: usize = 64 << 20;
-const MIN_PROBES: usize = 32;
+const MAX_PROBES: usize = 1024;

@@ -77,20 +77,47 @@ impl Syntax {
 
     /// Encodes a map from encoded keys and values.
     pub(super) fn map<'a>(self, entries: impl Iterator<Item = [&'a [u8]; 2]>) -> Vec<u8> {
-        let mut content = Vec::new();
-        let mut count = 0_u32;
-        for [key, value] in entries {
-            let is_json = self == Self::Json;
-            content.extend((is_json && count > 0).then_some(b','));
-            content.extend_from_slice(key);
-            content.extend(is_json.then_some(b':'));
-            content.extend_from_slice(value);
-            count = count.saturating_add(1);
+        let entries = Vec::from_iter(entries);
+        let mut map = self.open(Kind::Map, entries.len());
+        for (index, [key, value]) in entries.into_iter().enumerate() {
+            for part in [self.separator(index), key, self.colon(), value] {
+                map.extend_from_slice(part);
+            }
         }
-        match self {
-            Self::Json => [b"{", &content[..], b"}"].concat(),
-            Self::MessagePack => [&[0xdf], &count.to_be_bytes()[..], &content].concat(),
-            Self::Cbor => [&[0xba], &count.to_be_bytes()[..], &content].concat(),
+        map.extend_from_slice(self.close(Kind::Map));
+        map
+    }
+
+    /// Encodes the start of a list or a map with `count` elements or entries.
+    pub(super) fn open(self, kind: Kind, count: usize) -> Vec<u8> {
+        let [list, map] = match self {
+            Self::Json => *b"[{",
+            Self::MessagePack => [0xdd, 0xdf],
+            Self::Cbor => [0x9a, 0xba],
+        };
+        let mut head = vec![if kind == Kind::List { list } else { map }];
+        if self != Self::Json {
+            head.extend(u32::try_from(count).unwrap_or(u32::MAX).to_be_bytes());
+        }
+        head
+    }
+
+    /// Returns what precedes the element or entry at `index`.
+    pub(super) fn separator(self, index: usize) -> &'static [u8] {
+        if self == Self::Json && index > 0 { b"," } else { b"" }
+    }
+
+    /// Returns what follows a key.
+    pub(super) fn colon(self) -> &'static [u8] {
+        if self == Self::Json { b":" } else { b"" }
+    }
+
+    /// Returns the end of a list or a map.
+    pub(super) fn close(self, kind: Kind) -> &'static [u8] {
+        match (self, kind) {
+            (Self::Json, Kind::List) => b"]",
+            (Self::Json, _) => b"}",
+            (Self::MessagePack | Self::Cbor, _) => b"",
         }
     }
 
@@ -149,6 +176,15 @@ impl<'a> Value<'a> {
 
     pub(super) fn is_container(self) -> bool {
         matches!(self.kind(), Kind::List | Kind::Map)
+    }
+
+    /// Returns whether the value is zero, false, or an empty text, list or map.
+    pub(super) fn is_empty(self) -> bool {
+        match self.syntax {
+            Syntax::Json => matches!(self.bytes, b"0" | b"false" | b"\"\"" | b"[]" | b"{}"),
+            Syntax::MessagePack => matches!(self.bytes, [0x00 | 0xc2 | 0xa0 | 0x90 | 0x80]),
+            Syntax::Cbor => matches!(self.bytes, [0x00 | 0xf4 | 0x60 | 0x80 | 0xa0]),
+        }
     }
 
     /// Returns the elements of a list, and nothing for another value.

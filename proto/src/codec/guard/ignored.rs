@@ -38,7 +38,7 @@ pub fn take_skipped() -> bool {
     HAS_SKIPPED.replace(false)
 }
 
-/// Reports that the type reads a value of any shape, from which it may later drop fields.
+/// Reports that the type buffers a value of any shape. The type may later drop buffered fields.
 #[inline]
 pub(super) fn report_buffered() {
     HAS_SKIPPED.set(true);
@@ -47,8 +47,8 @@ pub(super) fn report_buffered() {
     }
 }
 
-/// Reports a name, with the names of its enum if it names a variant. `#[serde(other)]` takes an
-/// unknown variant without an error.
+/// Reports a name that may be an unknown variant, which `#[serde(other)]` takes without an error.
+/// `variants` lists the variants of the enum, and is empty for the name of a field.
 #[inline]
 pub(super) fn report_variant(name: &[u8], variants: &[&str]) {
     if !variants.is_empty() && !variants.iter().any(|variant| variant.as_bytes() == name) {
@@ -56,7 +56,7 @@ pub(super) fn report_variant(name: &[u8], variants: &[&str]) {
     }
 }
 
-/// Reports the name of a field or variant, which has `levels_left` levels of nesting below it.
+/// Reports the name of a field or variant. `levels_left` is the nesting that is still allowed.
 #[inline]
 pub(super) fn report_name(name: &[u8], levels_left: usize) {
     if IS_WATCHING.get() {
@@ -64,7 +64,7 @@ pub(super) fn report_name(name: &[u8], levels_left: usize) {
     }
 }
 
-/// Reports that the type ignores a value, which has `levels_left` levels of nesting below it.
+/// Reports that the type ignores a value. `levels_left` is the nesting that is still allowed.
 #[inline]
 pub(super) fn report_ignored(levels_left: usize) {
     HAS_SKIPPED.set(true);
@@ -77,7 +77,7 @@ pub(super) fn report_ignored(levels_left: usize) {
 struct Watch {
     /// The names around the current value, each preceded by a dot.
     path: String,
-    /// For each name in the path, its level and its offset.
+    /// The `levels_left` and the offset in `path` of each name.
     names: Vec<(usize, usize)>,
     ignored: BTreeSet<String>,
     has_buffered: bool,
@@ -112,6 +112,6 @@ thread_local! {
     static WATCH: RefCell<Watch> = RefCell::default();
 }
 
-/// The maximum number of paths that are returned, which is far more than a build would ignore.
+/// The maximum number of returned paths. No build lists nearly as many paths in `ignore`.
 const MAX_PATHS: usize = 1024;
 const MAX_NAME_BYTES: usize = 256;
