@@ -3,14 +3,15 @@
 
 use tellwire::Node;
 use tellwire::journal::{
-    Committed, FollowError, Follower, Journal, Retention, Store, StoreError, SyncError,
+    Committed, FollowError, Follower, FollowerBuilder, Journal, Retention, Store, StoreError,
+    SyncError,
 };
 use tellwire::node::{Context, Peers, StartError};
 use tellwire::transport::InProcessNetwork;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::fixtures::{Backend, WAIT, single_node};
+use crate::fixtures::{Backend, WAIT, eventually, single_node};
 
 /// A node with the journal `orders`, and an actor that marks each record as handled.
 struct Pod {
@@ -33,9 +34,20 @@ impl Pod {
         Self { orders: node.journal("orders", &store).unwrap(), node, received }
     }
 
+    fn builder(&self) -> FollowerBuilder {
+        self.orders.follow(&self.node.resolve("/user/billing").unwrap())
+    }
+
     fn follow(&self, name: Option<&str>) -> Result<Follower, FollowError> {
-        let follow = self.orders.follow(&self.node.resolve("/user/billing").unwrap());
-        name.into_iter().fold(follow, |follow, name| follow.named(name)).start()
+        name.into_iter().fold(self.builder(), |follow, name| follow.named(name)).start()
+    }
+
+    /// Runs an unnamed follower on a node at port 1, which bills order 1.
+    async fn bill_without_a_name(backend: &Backend) {
+        let mut pod = Self::start(1, backend).await;
+        let follower = pod.follow(None).unwrap();
+        assert_eq!(pod.bill(&follower, 1).await, [1]);
+        pod.node.shutdown(WAIT).await;
     }
 
     /// Appends an order, and returns all orders that the actor has received since the last call.
@@ -49,17 +61,83 @@ impl Pod {
 #[tokio::test]
 async fn named_follower_adopts_an_offset_and_keeps_it_across_addresses() {
     for backend in Backend::all() {
-        for (port, name) in (1..).zip([None, Some("billing"), Some("billing"), Some("billing")]) {
+        Pod::bill_without_a_name(&backend).await;
+        for port in 2..=4 {
             if port == 4 {
                 // A crash loses the latest offset, but the position still detects the duplicates.
                 backend.sql("UPDATE tellwire.confirmed SET number = 1");
             }
             let mut pod = Pod::start(port, &backend).await;
-            let follower = pod.follow(name).unwrap();
+            let follower = pod.builder().named("billing").adopt("/user/billing").start().unwrap();
             assert_eq!(pod.bill(&follower, port.into()).await, [u64::from(port)]);
-            assert!(name.is_none_or(|name| follower.name() == name));
+            assert_eq!(follower.name(), "billing");
             pod.node.shutdown(WAIT).await;
         }
+    }
+}
+
+#[tokio::test]
+async fn new_name_continues_the_same_actor_at_a_fixed_address() {
+    let backend = Backend::file();
+    Pod::bill_without_a_name(&backend).await;
+    let mut pod = Pod::start(1, &backend).await;
+    let follower = pod.follow(Some("billing")).unwrap();
+    assert_eq!(pod.bill(&follower, 2).await, [2]);
+}
+
+#[tokio::test]
+async fn new_name_stalls_beside_the_offset_of_another_node() {
+    for backend in Backend::all() {
+        Pod::bill_without_a_name(&backend).await;
+        // The other node does not share the offset store of the first.
+        let node = Node::builder("Test").transport(InProcessNetwork::new()).listen("mem://pod:2");
+        let node = node.start().await.unwrap();
+        let (sender, received) = mpsc::unbounded_channel();
+        let audit = async |sender: &mut mpsc::UnboundedSender<u64>, order: u64, _: &mut Context| {
+            sender.send(order)
+        };
+        node.spawn_with("/user/billing", sender, audit).unwrap();
+        let orders = node.journal("orders", &backend.open().await).unwrap();
+        let mut pod = Pod { node, orders, received };
+        let follower = pod.follow(Some("audit")).unwrap();
+        let error = eventually(async || follower.last_error()).await;
+        assert!(error.contains("pod:1/user/billing"), "{error}");
+        assert_eq!(follower.confirmed(), 0);
+        follower.stop();
+        follower.when_confirmed(u64::MAX).await;
+
+        let follower = pod.builder().named("audit").adopt_nothing().start().unwrap();
+        assert_eq!(pod.bill(&follower, 2).await, [1, 2]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_name_receives_the_records_that_a_running_follower_has_handled() {
+    let network = InProcessNetwork::new();
+    let first = node_at(&network, "mem://first:1").await;
+    let orders = first.journal::<u64>("orders", &Store::in_memory()).unwrap();
+    orders.append(&1).await.unwrap();
+    let unnamed = orders.follow(&first.resolve("/user/billing").unwrap()).start().unwrap();
+    assert!(unnamed.when_confirmed(1).await);
+    // The offset is stored in the background.
+    tokio::time::sleep(WAIT).await;
+
+    let second = Node::builder("Test").transport(network).listen("mem://second:1");
+    let mut second = Biller::on(second.start().await.unwrap(), Store::in_memory());
+    let actor = first.resolve(second.node.path("/user/billing").unwrap()).unwrap();
+    orders.follow(&actor).named("second").start().unwrap();
+    second.assert_billed_once().await;
+}
+
+#[tokio::test]
+async fn follower_at_a_network_address_needs_a_name_despite_a_fixed_port() {
+    for host in ["192.0.2.1", "pod-7f9c.invalid"] {
+        // The node has no transport for the advertised scheme, and so cannot dial the address.
+        let node = Node::builder("Test").transport(InProcessNetwork::new()).listen("mem://pod:1");
+        let node = node.advertise(format!("tls://{host}:2551")).start().await.unwrap();
+        let orders = node.journal::<u64>("orders", &Store::in_memory()).unwrap();
+        let follower = orders.follow(&node.resolve("/user/billing").unwrap()).start();
+        assert!(matches!(follower, Err(FollowError::Unnamed { .. })), "{follower:?}");
     }
 }
 

@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
-use super::naming::Naming;
+use super::naming::{Naming, Predecessor};
 use super::pdu::{BatchResult, Failure};
 use super::retry::Crashes;
 use super::single_follower::SingleFollower;
 use super::source::Source;
 use super::status::DeliveryStatus;
 use super::worker_group::GroupScheduler;
+use crate::address::Address;
 use crate::deterministic::watch;
 use crate::event::Reason;
 #[cfg(feature = "store")]
@@ -25,6 +26,7 @@ use crate::service::group::Group;
 use crate::service::oversized::is_too_large;
 use crate::service::redelivery::BACKOFF;
 use crate::store::{OpenJournal, Store, StoreError};
+use crate::transport::{Privacy, is_loopback};
 
 /// A builder for a follower, which is either a single actor or a group of workers. Created by
 /// [`Journal::follow`](super::Journal::follow) or [`Journal::share`](super::Journal::share).
@@ -60,6 +62,7 @@ pub struct FollowerBuilder {
     pub(super) target: Target,
     pub(super) max_attempts: u32,
     pub(super) name: Option<String>,
+    pub(super) predecessor: Predecessor,
 }
 
 /// The receiver of a follower's records.
@@ -119,12 +122,12 @@ pub enum FollowError {
     /// This node has stopped.
     #[error("this node has stopped")]
     Stopped,
-    /// The address of the actor's node may change at each start, because the node listens on port
-    /// 0, is a client, or has derived its address from a database URL. A follower without a name
-    /// would receive all records again. This is a programming error.
+    /// The address of the actor's node may change at each start, because the node has a network
+    /// address, listens on port 0 or is a client. A follower without a name would receive all
+    /// records again. This is a programming error.
     #[error(
         "the follower {actor} needs a name, because its node's address may change at each start; \
-         call `named`"
+         call `named`, and `adopt({actor:?})` to keep an existing offset"
     )]
     Unnamed {
         /// The local path of the actor.
@@ -153,19 +156,42 @@ impl FollowerBuilder {
 
     /// Gives the follower a name that does not depend on the address of the actor's node.
     ///
-    /// The name is [required](FollowError::Unnamed) unless that node is configured with a fixed
-    /// address. If a remote actor's node has none, an unnamed follower starts, but
-    /// [stalls](Follower::last_error). Also use a name if a replaced node is configured with
-    /// another address, as a pod may be.
+    /// The name is [required](FollowError::Unnamed) unless that node has a fixed address: a fixed
+    /// port on the loopback interface, or a local transport such as a Unix socket. Any other IP
+    /// address or host name may change, as that of a pod does. If another node on the same machine
+    /// listens on port 0, an unnamed follower there starts, but [stalls](Follower::last_error).
     ///
     /// The name identifies the offset, the parked records, and the position that detects duplicates
     /// in a database. If several nodes start a follower of that name, one of them delivers.
     ///
-    /// A new name adopts the offset that the follower has without a name, or else the highest
-    /// offset of an actor with the same local path. The earlier follower remains for a rollback,
-    /// with its parked records, until you [remove](super::Journal::remove_follower) it.
+    /// A new name continues from the offset that the same group, or the same actor at a fixed
+    /// address, has without a name. Any other unnamed follower with the actor's local path may or
+    /// may not be an earlier run of this follower. Unless this process also runs that follower, the
+    /// new follower stalls until the program calls [`adopt`](Self::adopt) or
+    /// [`adopt_nothing`](Self::adopt_nothing).
     pub fn named(mut self, name: &str) -> Self {
         self.name = Some(name.to_owned());
+        self
+    }
+
+    /// Continues from the offset of an earlier follower, if this follower has no offset yet.
+    ///
+    /// `earlier` is the [name](Follower::name) of that follower. A local path such as
+    /// `/user/billing` selects the most advanced unnamed follower with that path on any node. If
+    /// there is no such follower, as in a new store, the call has no effect.
+    ///
+    /// The earlier follower remains for a rollback, with its parked records, until you
+    /// [remove](super::Journal::remove_follower) it.
+    pub fn adopt(mut self, earlier: &str) -> Self {
+        self.predecessor = Predecessor::Follower(earlier.to_owned());
+        self
+    }
+
+    /// Starts at the first record if this follower has no offset yet, whichever other followers
+    /// exist. If the actor's node has a file as its offset store, the actor still skips the records
+    /// that it has handled under any name.
+    pub fn adopt_nothing(mut self) -> Self {
+        self.predecessor = Predecessor::Nobody;
         self
     }
 
@@ -176,25 +202,25 @@ impl FollowerBuilder {
     /// Returns `FollowError` if the name is missing or invalid, the follower is already running or
     /// this node has stopped. Nothing was started.
     pub fn start(self) -> Result<Follower, FollowError> {
-        let Self { core, store, journal, target, max_attempts, name } = self;
+        let Self { core, store, journal, target, max_attempts, name, predecessor } = self;
         let actor = match target {
             Target::Actor(actor) => actor,
             Target::Group(group) => {
-                let follower = Naming::new("group ", group.name(), name.as_deref())?;
+                let follower =
+                    Naming::new("group ", group.name(), true, name.as_deref(), predecessor)?;
                 let scheduler = GroupScheduler::new(group);
                 return Source::spawn(core, store, journal, follower, max_attempts, scheduler);
             }
         };
         let node = actor.path().address().unwrap_or(core.address());
-        // The other nodes of a database have chosen addresses too. Any other node checks its own.
-        let is_fixed =
-            if node == core.address() { has_fixed_address(&core) } else { !is_chosen(&core) };
+        let is_fixed = is_fixed_address(&core, node);
         if name.is_none() && !is_fixed {
             return Err(FollowError::Unnamed { actor: actor.path().local().to_owned() });
         }
         let service =
             RemoteRef::to_service(&core, SERVICE_PATH, node).ok_or(FollowError::Stopped)?;
-        let follower = Naming::new("", &actor.path().to_string(), name.as_deref())?;
+        let path = actor.path().to_string();
+        let follower = Naming::new("", &path, is_fixed, name.as_deref(), predecessor)?;
         let single = SingleFollower {
             actor,
             service,
@@ -285,8 +311,17 @@ impl Failure {
     }
 }
 
+/// Returns whether `node` has the same address at each start, as far as this node can tell.
+fn is_fixed_address(core: &Core, node: &Address) -> bool {
+    let is_on_this_machine =
+        is_loopback(node.host()) || core.privacy(node.scheme()) == Some(Privacy::Local);
+    // The other nodes of a database have chosen addresses too. Any other node checks its own port.
+    is_on_this_machine
+        && if node == core.address() { has_configured_address(core) } else { !is_chosen(core) }
+}
+
 /// Returns whether the node's configuration determines its address.
-pub(super) fn has_fixed_address(core: &Core) -> bool {
+pub(super) fn has_configured_address(core: &Core) -> bool {
     core.slots.get::<FreePort>().is_none() && !is_chosen(core)
 }
 

@@ -383,7 +383,7 @@ impl<M: RemoteMessage> Journal<M> {
     /// record. After a failure, the actor receives the same record again.
     ///
     /// The follower needs a [name](FollowerBuilder::named) unless the actor's node has a fixed
-    /// address.
+    /// port on the loopback interface, or a local transport.
     pub fn follow(&self, actor: &RemoteRef) -> FollowerBuilder {
         self.follow_builder(Target::Actor(actor.clone()))
     }
@@ -411,6 +411,7 @@ impl<M: RemoteMessage> Journal<M> {
             target,
             max_attempts: DEFAULT_MAX_ATTEMPTS,
             name: None,
+            predecessor: naming::Predecessor::Unspecified,
         }
     }
 

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 pub(super) use self::in_flight::{CommitStatus, InFlightRecord};
 pub(super) use self::subscription::Subscription;
 use super::MAX_NAME_BYTES;
-use super::follow::{FollowError, has_fixed_address};
+use super::follow::{FollowError, has_configured_address};
 use super::pdu::{Batch, BatchResult, Failure, NamedBatch};
 use super::restored::StoredPositions;
 use super::subscriptions::{SubscriptionId, Subscriptions};
@@ -94,10 +94,11 @@ impl JournalReceiver {
         Ok(())
     }
 
-    /// Refuses the records of a single follower without a name, unless this node's address is
-    /// fixed. The journal keeps the offset of such a follower under that address.
+    /// Refuses the records of a single follower without a name, if this node has chosen its own
+    /// address. The journal keeps the offset of such a follower under that address. The journal's
+    /// node checks the host, but cannot see whether a port was chosen.
     fn check_unnamed(&self, batch: &Batch) -> Result<(), Failure> {
-        let is_fixed = || self.core.upgrade().is_none_or(|core| has_fixed_address(&core));
+        let is_fixed = || self.core.upgrade().is_none_or(|core| has_configured_address(&core));
         if batch.is_shared || batch.records.is_empty() || is_fixed() {
             return Ok(());
         }

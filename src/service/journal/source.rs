@@ -25,7 +25,7 @@ use self::parked::ParkedRetries;
 use super::follow::{FollowError, Follower};
 use super::lease::FollowerLease;
 use super::missed::MissedRecords;
-use super::naming::Naming;
+use super::naming::{Adoption, Naming};
 use super::pdu::{Batch, Bytes, Failure};
 use super::records::Formats;
 use super::retry::RetryPolicy;
@@ -103,7 +103,7 @@ impl Source {
         core: Arc<Core>,
         store: Store,
         open: Arc<OpenJournal>,
-        Naming { name: follower, default }: Naming,
+        Naming { name: follower, adoption }: Naming,
         max_attempts: u32,
         scheduler: impl Scheduler,
     ) -> Result<Follower, FollowError> {
@@ -134,7 +134,7 @@ impl Source {
             if let Some(previous_task) = previous_task {
                 source.wait_for_previous_task(&previous_task).await;
             }
-            source.run(scheduler, default, stop).await;
+            source.run(scheduler, adoption, stop).await;
         });
         Ok(handle)
     }
@@ -178,7 +178,7 @@ impl Source {
     async fn run(
         &mut self,
         mut scheduler: impl Scheduler,
-        default_name: Option<Arc<str>>,
+        adoption: Option<Adoption>,
         stop: CancellationToken,
     ) {
         let closing = self.core.tasks.closing.clone();
@@ -187,8 +187,8 @@ impl Source {
             () = stop.cancelled() => {}
             () = closing.cancelled() => {}
             () = async {
-                if let Some(default_name) = default_name {
-                    self.adopt_offset(default_name).await;
+                if let Some(adoption) = adoption {
+                    self.adopt_offset(adoption).await;
                 }
                 match &lease {
                     Some(lease) => lease.run(self, &mut scheduler).await,
