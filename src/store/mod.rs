@@ -102,7 +102,8 @@ use crate::lease::{Attempt, Lease, LeaseError, Taken};
 /// acknowledged.
 ///
 /// Cloning a `Store` is cheap. Dropping the last clone closes the store, and blocks until the store
-/// is closed. Journals and running followers hold clones.
+/// is closed. Journals and running followers hold clones. A running node also holds a clone during
+/// its periodic checks, so shut the node down before you open the file again.
 ///
 /// # Failures
 ///

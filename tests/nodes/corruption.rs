@@ -13,18 +13,21 @@ use tellwire::node::{Context, Peers};
 
 use crate::common::log::Log;
 use crate::common::{Net, until, within};
-use crate::store::open;
+use crate::store::{open, try_open};
 
 const RECORDS: TableDefinition<'_, (u32, u64), &[u8]> = TableDefinition::new("records");
 
 /// Creates a store with 100 records in the journal `texts`, and `large` records of 1 MiB in the
-/// journal `others`.
+/// journal `others`. The file is closed on return.
 async fn fill(node: &Node, path: &Path, large: usize) {
     let store = open(path).await;
     let texts: Vec<_> = (1..=100).map(|number| format!("text {number:<100}")).collect();
     node.journal::<String>("texts", &store).unwrap().append_all(&texts).await.unwrap();
     let others = node.journal::<String>("others", &store).unwrap();
     others.append_all(&vec!["x".repeat(1 << 20); large]).await.unwrap();
+    drop((others, store));
+    // No node knows this handle, so dropping it closes the file at once.
+    drop(open(path).await);
 }
 
 fn find_offset(bytes: &[u8], text: &str) -> usize {
@@ -179,7 +182,7 @@ async fn compaction_does_not_mask_corruption() {
     others.append(&String::new()).await.unwrap();
     others.set_retention(Retention::Bytes(0)).await.unwrap();
     drop((others, store));
-    assert!(is_damaged(&Store::open(&path)));
+    assert!(is_damaged(&try_open(&path).await));
 }
 
 /// Such gaps can exist in a backup that an earlier version made of a corrupted file.

@@ -18,11 +18,16 @@ use crate::store_fixtures::on_each_store;
 
 /// Opens a store, waiting until its previous user has closed the file.
 pub(crate) async fn open(path: impl AsRef<Path>) -> Store {
+    try_open(path).await.unwrap()
+}
+
+/// Like [`open`], but returns the error. A node keeps a store open during its periodic check for
+/// abandoned followers, even if the test has dropped every handle.
+pub(crate) async fn try_open(path: impl AsRef<Path>) -> Result<Store, StoreError> {
     loop {
         match Store::open(&path) {
-            Ok(store) => return store,
             Err(StoreError::InUse { .. }) => tokio::time::sleep(Duration::from_millis(5)).await,
-            Err(error) => panic!("{error}"),
+            result => return result,
         }
     }
 }
