@@ -29,7 +29,7 @@ from tellwire._messages import declared
 from tellwire._port import current, flush_log, start_log, wait, wait_blocking
 from tellwire._queries import QueryMethods
 from tellwire._refs import Group, Ref
-from tellwire._shutdown import Signals, Watchdog
+from tellwire._shutdown import Signals, Watchdog, reset_signals
 from tellwire._stalls import StallMonitor
 from tellwire._timers import Timers, check_times
 from tellwire._times import time_limit
@@ -92,7 +92,8 @@ class Node(HostingMethods, QueryMethods):
             `/healthz` and `/readyz` fail, or `None` for no limit. Start hooks are exempt.
             The limit also applies to an index or upgrade function outside a turn, and to a kind
             whose threads have all exceeded its `timeout`. An `async def` handler of a kind that
-            still runs this long after its cancellation no longer counts towards `concurrency`.
+            still runs this long after its cancellation no longer counts towards `concurrency`,
+            and no handler of a task then counts towards its `limit`.
         shutdown_deadline: The time, in seconds, that a shutdown may take: at the end of `async with`
             or `with`, and wherever `deadline` is not passed.
     """
@@ -815,6 +816,7 @@ def before_fork() -> None:
 
 def forked() -> None:
     """Mark the parent's nodes as not running, in a newly forked child process."""
+    reset_signals()
     _native.forked()
     _fork.release(_inherited)
     for node in list(_started):

@@ -46,17 +46,29 @@ class Signals:
 
     def _handle(self, signum: int, frame: FrameType | None) -> None:
         if os.getpid() != self._pid:
-            # A forked child has no node to shut down, so apply the default behavior of the signal.
-            if signum == signal.SIGINT:
-                raise KeyboardInterrupt
-            signal.signal(signum, signal.SIG_DFL)
-            os.kill(os.getpid(), signum)
-        if self._first_signal_at is None:
+            # The signal has reached a forked child before the child has reset its handlers.
+            reset_signals()
+            signal.raise_signal(signum)
+        elif self._first_signal_at is None:
             self._first_signal_at = time.monotonic()
             self._on_signal()
         elif time.monotonic() - self._first_signal_at > DUPLICATE_SIGNAL_WINDOW:
             self.is_forced = True
             raise KeyboardInterrupt
+
+
+def reset_signals() -> None:
+    """Replace the handlers of `Signals` with the defaults, in a forked child.
+
+    The child has no node to shut down. SIGTERM must not depend on a Python handler, which Python
+    3.15 may never run if a thread other than the main thread has forked the child.
+    """
+    for signum, default in (
+        (signal.SIGTERM, signal.SIG_DFL),
+        (signal.SIGINT, signal.default_int_handler),
+    ):
+        if isinstance(getattr(signal.getsignal(signum), "__self__", None), Signals):
+            signal.signal(signum, default)
 
 
 class Watchdog:

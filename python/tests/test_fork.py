@@ -54,8 +54,13 @@ def test_children_forked_from_a_busy_parent_exit_cleanly(
 def sleep(queue: Any, node: tellwire.Node) -> None:
     """Restart the inherited node in the child, and wait for a signal."""
     node.start_blocking()
-    queue.put(node.address)
-    time.sleep(TIMEOUT)
+    queue.put((node.address, signal.getsignal(signal.SIGTERM) == signal.SIG_DFL))
+    deadline = time.monotonic() + TIMEOUT
+    while time.monotonic() < deadline:
+        time.sleep(0.01)
+        # Run the handler of a signal that has not interrupted the sleep. Python 3.15 does not do so
+        # by itself in a process that a thread other than the main thread has forked.
+        signal.pthread_sigmask(signal.SIG_BLOCK, [])
 
 
 def test_forked_child_restarts_the_node_and_exits_on_a_signal() -> None:
@@ -68,9 +73,11 @@ def test_forked_child_restarts_the_node_and_exits_on_a_signal() -> None:
                 queue = fork.Queue()
                 process = fork.Process(target=sleep, args=(queue, node))
                 process.start()
-                assert queue.get(timeout=TIMEOUT) != node.address
+                address, has_default_handler = queue.get(timeout=TIMEOUT)
                 os.kill(process.pid or 0, signum)
                 process.join(TIMEOUT)
+                assert address != node.address
+                assert has_default_handler
                 codes.append(process.exitcode)
         finally:
             node.stop()
