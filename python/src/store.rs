@@ -7,7 +7,7 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use pyo3::prelude::*;
 use tellwire::bindings::{StoreExt, Verdict, VerifyBuilderExt};
 use tellwire::codec::CodecRegistry;
-use tellwire::database::{Location, Resolved};
+use tellwire::database::Location;
 use tellwire::entity::{StoredRole, VerifyError, VerifyFault, VerifyReport};
 use tellwire::journal;
 use tellwire::node::Encoded;
@@ -52,19 +52,15 @@ pub(crate) fn locate_database(url: &str) -> PyResult<(Option<String>, Option<OsS
     }
 }
 
-/// The connection string or the path of a store, and another file that its location matches.
-#[derive(IntoPyObject)]
-pub(crate) struct Located(Option<String>, Option<OsString>, Option<OsString>);
-
-/// Returns the store that the `store` of a kind names.
+/// Returns the connection string and the path that the `store` of a kind names. One of them is set.
 #[pyfunction]
-pub(crate) fn locate_store(store: PathBuf) -> PyResult<Located> {
-    let Some(text) = store.to_str() else { return Ok(Located(None, Some(store.into()), None)) };
-    let Resolved { location, ignored } = Resolved::from_url_or_path(text)
+pub(crate) fn locate_store(store: PathBuf) -> PyResult<(Option<String>, Option<OsString>)> {
+    let Some(text) = store.to_str() else { return Ok((None, Some(store.into()))) };
+    let location = Location::parse_url_or_path(text)
         .map_err(|reason| Failure::new("StartError", format!("cannot use the store: {reason}")))?;
     Ok(match location {
-        Location::Postgres(url) => Located(Some(url), None, None),
-        Location::File(path) => Located(None, Some(path.into()), ignored.map(OsString::from)),
+        Location::Postgres(url) => (Some(url), None),
+        Location::File(path) => (None, Some(path.into())),
     })
 }
 

@@ -8,7 +8,6 @@ import inspect
 import logging
 import os
 import threading
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -36,6 +35,7 @@ from tellwire._tracing import Headers, Tracing
 from tellwire._trees import Encoded
 from tellwire._turn_context import (
     AFTER_FORGET,
+    CHANGED_AFTER_FORGET,
     EntityContext,
     Refuse,
     TaskContext,
@@ -160,6 +160,7 @@ class HostedKind(Actor):
             "index_names": list(states.indexes) if states else [],
             "collections": list(map(declaration_of, self.collections)),
             "max_in_flight": None if states else self.options.concurrency,
+            "stall_timeout": self.node._stall_timeout,
         }
         inbox, self.hosting, conversions = native.host(kind, self._names, port, self.options)
         if states is not None and self.store is not None:
@@ -385,6 +386,7 @@ class _EntityCall(_TurnCall):
         states, stored = self._kind.states, self._turn.state
         is_new = self._is_new = stored == _NEW_ENTITY
         self._state = states.new() if is_new else states.decode(stored)
+        self.context._state = self._state
         self._attributes = (UndeclaredAttributes if is_new else states.attributes_of)(self._state)
         stored = stored if is_new else states.migrate(stored)
         self._stored = states.initial if is_new else stored
@@ -401,6 +403,10 @@ class _EntityCall(_TurnCall):
         states, call = self._kind.states, self._kind.handler_threads.call
         before, self._encoded = self._encoded, encode(self._state)
         after, objects = self._encoded, self.context._objects
+        forgotten = self.context._forgotten_state
+        # A reset loses nothing, because a forgotten entity starts with the initial state.
+        if forgotten is not None and after not in (forgotten, states.initial):
+            raise Error(CHANGED_AFTER_FORGET)
         self._watch.check()
         call(states.check_unstored, self._state, self._attributes, after)
         if objects and (self._unknown or objects.has_unknown_fields):
@@ -429,24 +435,13 @@ def store_arguments(store: str | os.PathLike[str] | NodeDatabase) -> tuple[str |
     if store == ":memory:":
         return None, None
     if isinstance(store, str):
-        url, path, ignored = _native.locate_store(store)
+        url, path = _native.locate_store(store)
         if path is None:
             return url, None
-        if ignored is not None:
-            _warn_of_other_file(path, ignored)
         store = path
     return None, os.path.abspath(store)  # noqa: PTH100
 
 
-def _warn_of_other_file(opened: str, ignored: str) -> None:
-    """Warn once, although a store is located for each of its kinds."""
-    if (opened, ignored) not in _ambiguous_stores:
-        _ambiguous_stores.append((opened, ignored))
-        _logger.warning("`store` means the file %r, but also matches the file %r", opened, ignored)
-
-
-_ambiguous_stores: deque[tuple[str, str]] = deque(maxlen=64)
-"""The latest pairs of files that a warning has named."""
 _NEW_ENTITY = ("", b"")
 """The state of an entity that has none yet. Python creates the defaults, which may be random."""
 _GENERATOR_TASK = "a task cannot be a generator; return a list instead of using `yield`"

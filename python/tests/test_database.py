@@ -56,16 +56,26 @@ async def test_store_and_database_name_the_same_file(
 
 
 async def test_store_keeps_a_file_that_is_named_like_a_url(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    async with shop(None, "shop.db"):
-        pass
     for runs, store in enumerate(["./file:shop.db", "file:shop.db"], start=1):
         async with shop(None, store) as node:
             assert await add(node, "stored") == runs
-    warned = [record.args for record in caplog.records if record.name == "tellwire"]
-    assert warned == [("file:shop.db", "shop.db")]
+
+
+@pytest.mark.parametrize("option", ["database", "store"])
+async def test_url_that_matches_two_files_is_refused(
+    option: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    for path in ("my shop.db", "my%20shop.db"):
+        async with shop(None, path):
+            pass
+    url = "file:my%20shop.db"
+    with pytest.raises(tellwire.StartError, match="my shop"):
+        async with shop(url) if option == "database" else shop(None, url):
+            pass
 
 
 @pytest.mark.parametrize("url", [None, "file:shop.db"])

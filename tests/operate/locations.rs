@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::process::Output;
 
+use tellwire::node::StartError;
 use tellwire::{Node, Store};
 use tokio::process::Command;
 
 use crate::common::LONG;
-use crate::root_causes::Log;
 use crate::text;
 
 #[tokio::test]
@@ -33,13 +33,23 @@ async fn node_opens_the_store_that_was_copied_to_its_url() {
 async fn node_decodes_its_url_unless_the_undecoded_file_exists() {
     let folder = tempfile::tempdir().unwrap();
     let url = format!("file://{}/my%20shop.db", folder.path().display());
-    let (log, _guard) = Log::start();
-    let has_warned =
-        || log.lines().iter().any(|line| line.starts_with("WARN") && line.contains("my shop.db"));
-    create(&folder.path().join("my shop.db"), 7).await;
-    assert_eq!((count_records(&url).await, has_warned()), (7, false));
+    let decoded = folder.path().join("my shop.db");
+    create(&decoded, 7).await;
+    assert_eq!(count_records(&url).await, 7);
     create(&folder.path().join("my%20shop.db"), 3).await;
-    assert_eq!((count_records(&url).await, has_warned()), (3, true));
+    let refused = Node::builder("Shop").database(&url).start().await.unwrap_err();
+    assert!(matches!(&refused, StartError::Database { why } if why.contains("my shop.db")));
+    std::fs::remove_file(decoded).unwrap();
+    assert_eq!(count_records(&url).await, 3);
+}
+
+#[cfg(unix)]
+#[tokio::test]
+async fn link_to_the_store_is_no_second_file() {
+    let folder = tempfile::tempdir().unwrap();
+    create(&folder.path().join("my shop.db"), 7).await;
+    std::os::unix::fs::symlink("my shop.db", folder.path().join("my%20shop.db")).unwrap();
+    assert_eq!(count_records(&format!("file:{}/my%20shop.db", folder.path().display())).await, 7);
 }
 
 #[cfg(unix)]
@@ -50,7 +60,10 @@ async fn command_keeps_a_file_that_is_named_like_a_url() {
     create(&folder.join("file:shop.db"), 3).await;
     create(&folder.join("shop.db"), 7).await;
     let output = run_in(folder, &["store", "copy", "file:shop.db", "new.db"]).await;
-    assert!(text(&output.stderr).contains("warning"), "{}", text(&output.stderr));
+    assert_eq!(output.status.code(), Some(2), "{}", text(&output.stderr));
+    std::fs::remove_file(folder.join("shop.db")).unwrap();
+    let output = run_in(folder, &["store", "copy", "file:shop.db", "new.db"]).await;
+    assert!(output.status.success(), "{}", text(&output.stderr));
     assert_eq!(count_records(&format!("file:{}/new.db", folder.display())).await, 3);
 }
 

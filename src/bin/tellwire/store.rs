@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{IsTerminal, Write, stderr};
 
 use clap::Subcommand;
-use tellwire::database::{Location, Resolved};
+use tellwire::database::Location;
 use tellwire::journal::{CopyError, CopyPhase, CopyProgress, CopyReport};
 use tellwire::{Store, StoreError};
 
@@ -23,6 +23,16 @@ pub(crate) enum StoreCommand {
         #[arg(hide = true)]
         surplus: Vec<String>,
     },
+    /// Let nodes host a kind in a store again, after the kind has run in another store
+    Reclaim {
+        /// The path of a file that no node has open, or a database URL as a node takes it
+        store: String,
+        /// The kind of entities
+        kind: String,
+        /// Collects surplus arguments, which clap would print although they may hold a password
+        #[arg(hide = true)]
+        surplus: Vec<String>,
+    },
 }
 
 /// Shows a bar on a terminal, and otherwise prints a line for every 10%.
@@ -32,10 +42,50 @@ struct ProgressBar {
 }
 
 pub(crate) async fn run(command: &StoreCommand, json: bool) -> Result<(), CliError> {
-    let StoreCommand::Copy { from, to, surplus } = command;
-    if !surplus.is_empty() {
-        return Err(CliError::usage("expected only FROM and TO; quote arguments with spaces"));
+    match command {
+        StoreCommand::Copy { from, to, surplus } => {
+            reject_surplus(surplus, "FROM and TO")?;
+            run_copy(from, to, json).await
+        }
+        StoreCommand::Reclaim { store, kind, surplus } => {
+            reject_surplus(surplus, "STORE and KIND")?;
+            reclaim(store, kind, json).await
+        }
     }
+}
+
+fn reject_surplus(surplus: &[String], expected: &str) -> Result<(), CliError> {
+    if surplus.is_empty() {
+        return Ok(());
+    }
+    Err(CliError::usage(format!("expected only {expected}; quote arguments with spaces")))
+}
+
+async fn reclaim(store: &str, kind: &str, json: bool) -> Result<(), CliError> {
+    let store = match locate("STORE", store)? {
+        Location::File(path) => {
+            // A mistyped path must not create a store.
+            path.metadata().map_err(|error| CliError::in_file(&path, error))?;
+            Store::open(path)
+        }
+        // The first connection fails if the database has no store.
+        Location::Postgres(url) => match Store::connect_read_only(&url).await {
+            Ok(_existing) => Store::connect(&url).await,
+            Err(error) => Err(error),
+        },
+    };
+    let reclaimed = async { store?.reclaim_kind(kind).await };
+    let is_reclaimed = reclaimed.await.map_err(|error| to_cli_error(error.into()))?;
+    if json {
+        output::json(&serde_json::json!({ "reclaimed": is_reclaimed }))
+    } else if is_reclaimed {
+        output::lines("reclaimed the kind; start its hosts again")
+    } else {
+        output::lines("nothing to reclaim, because this store does not refuse the kind")
+    }
+}
+
+async fn run_copy(from: &str, to: &str, json: bool) -> Result<(), CliError> {
     if from.is_empty() {
         return Err(CliError::usage("FROM is empty; expected a path or a postgres:// URL"));
     }
@@ -81,7 +131,7 @@ fn to_cli_error(error: CopyError) -> CliError {
 }
 
 fn locate(argument: &str, text: &str) -> Result<Location, CliError> {
-    let Resolved { location, ignored } = Resolved::from_url_or_path(text)
+    let location = Location::parse_url_or_path(text)
         .map_err(|reason| CliError::usage(format!("{argument}: {reason}")))?;
     let Location::File(path) = &location else { return Ok(location) };
     // A mistyped connection string must not become the name of a file.
@@ -91,11 +141,6 @@ fn locate(argument: &str, text: &str) -> Result<Location, CliError> {
         return Err(CliError::usage(format!(
             "{argument} is ambiguous; start a URL with postgres://, or a path with / or ./"
         )));
-    }
-    if let Some(ignored) = ignored {
-        output::notice(&format!(
-            "warning: {argument} means the file {path:?}, but also matches the file {ignored:?}"
-        ));
     }
     Ok(location)
 }

@@ -2,7 +2,7 @@
 //!
 //! A `file:` URL may be read in three ways: percent-decoded, undecoded, or as a file's whole name.
 //! Deployed stores exist under each reading, so an existing file takes precedence over the decoded
-//! path.
+//! path. A URL whose readings name different files is refused.
 
 use std::path::{Path, PathBuf};
 
@@ -20,16 +20,6 @@ pub enum Location {
     File(PathBuf),
 }
 
-/// The store that a text names.
-#[doc(hidden)]
-#[derive(Debug)]
-pub struct Resolved {
-    /// The store to open.
-    pub location: Location,
-    /// An existing file that another reading of the text names. The caller warns about this file.
-    pub ignored: Option<PathBuf>,
-}
-
 /// A location before the file system is consulted.
 enum Syntax<'a> {
     Postgres(String),
@@ -38,34 +28,24 @@ enum Syntax<'a> {
 }
 
 impl Location {
-    /// Returns the location that [`Resolved::from_url`] selects.
-    ///
-    /// # Errors
-    /// Returns the errors of that function.
-    pub fn parse(url: &str) -> Result<Self, String> {
-        Resolved::from_url(url).map(|resolved| resolved.location)
-    }
-}
-
-impl Resolved {
     /// Parses a URL or a connection string, as people write it in configuration files.
     ///
     /// # Errors
-    /// Returns the reason if the text names no store. The reason never quotes the text, which may
-    /// contain a password.
-    pub fn from_url(url: &str) -> Result<Self, String> {
-        Ok(match Syntax::parse(url)? {
-            Syntax::Postgres(url) => Self::only(Location::Postgres(url)),
-            Syntax::FileUrl(path) => Self::among_readings(&file_of_url(path), url, path),
-        })
+    /// Returns the reason if the text names no store, or two files. Any other text may contain a
+    /// password, so the reason quotes only the names of those files.
+    pub fn parse(url: &str) -> Result<Self, String> {
+        match Syntax::parse(url)? {
+            Syntax::Postgres(url) => Ok(Self::Postgres(url)),
+            Syntax::FileUrl(path) => Self::only_reading(&file_of_url(path), url, path),
+        }
     }
 
-    /// Like [`from_url`](Self::from_url), but also accepts the path of a file.
+    /// Like [`parse`](Self::parse), but also accepts the path of a file.
     ///
     /// # Errors
-    /// Returns the reason if the text is a URL that names no store.
-    pub fn from_url_or_path(text: &str) -> Result<Self, String> {
-        let plain_path = Self::only(Location::File(text.into()));
+    /// Returns the reason if the text is a URL that names no store, or two files.
+    pub fn parse_url_or_path(text: &str) -> Result<Self, String> {
+        let plain_path = Self::File(text.into());
         if text.starts_with(['/', '.']) {
             return Ok(plain_path);
         }
@@ -74,24 +54,30 @@ impl Resolved {
         // A single pair such as `user=ada.db` is more likely the name of a file.
         let is_file_name = !is_url && !names_server(text) && (exists || !text.contains(' '));
         match Syntax::parse(text) {
-            Ok(Syntax::FileUrl(path)) if exists => Ok(Self::among_readings(text, text, path)),
-            Ok(Syntax::FileUrl(_)) => Self::from_url(text),
-            Ok(Syntax::Postgres(url)) if !is_file_name => Ok(Self::only(Location::Postgres(url))),
+            Ok(Syntax::FileUrl(path)) if exists => Self::only_reading(text, text, path),
+            Ok(Syntax::FileUrl(_)) => Self::parse(text),
+            Ok(Syntax::Postgres(url)) if !is_file_name => Ok(Self::Postgres(url)),
             Err(reason) if is_url && !exists => Err(reason),
             Ok(Syntax::Postgres(_)) | Err(_) => Ok(plain_path),
         }
     }
 
-    fn only(location: Location) -> Self {
-        Self { location, ignored: None }
-    }
-
-    /// Selects the file `chosen` for `url`, whose undecoded path is `path`.
-    fn among_readings(chosen: &str, url: &str, path: &str) -> Self {
+    /// Selects the file `chosen` for `url`, whose undecoded path is `path`. Fails if another
+    /// reading names an existing file, which may be the store that has the data.
+    fn only_reading(chosen: &str, url: &str, path: &str) -> Result<Self, String> {
         let decoded = percent_decode(path);
-        let mut readings = [decoded.as_str(), path, url].into_iter();
-        let ignored = readings.find(|other| *other != chosen && Path::new(other).is_file());
-        Self { location: Location::File(chosen.into()), ignored: ignored.map(PathBuf::from) }
+        // A symbolic link is the same store as its target.
+        let target = |file: &str| Path::new(file).canonicalize().ok();
+        let is_other_file = |file: &&str| {
+            *file != chosen && Path::new(file).is_file() && target(file) != target(chosen)
+        };
+        match [decoded.as_str(), path, url].into_iter().find(is_other_file) {
+            None => Ok(Self::File(chosen.into())),
+            Some(other) => Err(format!(
+                "the URL may mean the file {chosen:?} or the file {other:?}; keep the store under \
+                 the first name, and move any other file away"
+            )),
+        }
     }
 }
 
@@ -205,7 +191,7 @@ mod tests {
 
     #[test]
     fn path_is_accepted_only_where_the_text_is_no_url() {
-        let locate = |text: &str| Resolved::from_url_or_path(text).map(|found| found.location);
+        let locate = Location::parse_url_or_path;
         for url in ["file:a%20b", "file://a", "file:", "user=a port=1", "host=a", "mysql://a/b"] {
             assert_eq!(locate(url), Location::parse(url), "{url}");
         }

@@ -19,7 +19,7 @@ use std::time::Duration;
 #[cfg(feature = "postgres")]
 pub(super) use self::keys::SERVICE as KEY_SERVICE;
 #[doc(hidden)]
-pub use self::location::{Location, Resolved};
+pub use self::location::Location;
 use self::registration::Registration;
 use self::seeds::DirectorySeeds;
 use crate::diagnostic::{Code, Diagnostic};
@@ -51,7 +51,8 @@ impl NodeBuilder {
     /// during an outage of the database. Whoever can write to the database can join the cluster.
     ///
     /// With `file:PATH`, the node runs alone and keeps its data in that file. The path is
-    /// percent-decoded, unless a file with the undecoded name exists.
+    /// percent-decoded, unless a file with the undecoded name exists. If both files exist, the node
+    /// fails to start.
     ///
     /// ```no_run
     /// # async fn start() -> Result<(), Box<dyn std::error::Error>> {
@@ -133,11 +134,7 @@ pub(super) async fn start(
 
 pub(super) async fn open(url: String, is_client: bool) -> Result<Store, StartError> {
     tokio::runtime::Handle::try_current().map_err(|_| StartError::NoRuntime)?;
-    let Resolved { location, ignored } = Resolved::from_url(&url).map_err(refusal)?;
-    if let (Location::File(opened), Some(ignored)) = (&location, ignored) {
-        tracing::warn!(?opened, ?ignored, "database URL also matches another file");
-    }
-    let opened = match location {
+    let opened = match Location::parse(&url).map_err(refusal)? {
         Location::File(_) if is_client => {
             return Err(refusal("only one process can use a file, so a client needs PostgreSQL"));
         }
