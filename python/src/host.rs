@@ -41,6 +41,7 @@ pub(crate) struct KindOptions {
     keep_replies: Option<Duration>,
     max_state_bytes: Option<usize>,
     stop_timeout: Option<Duration>,
+    stall_timeout: Duration,
 }
 
 /// A kind that has been started on a node. The handle keeps the kind's store open.
@@ -53,6 +54,8 @@ struct Bridge {
     converter: Converter,
     state_names: Vec<String>,
     index_names: Vec<String>,
+    /// The longest time for which a cancelled handler counts towards its limit.
+    stall_timeout: Duration,
 }
 
 /// The fields of `tellwire.PendingMessage`.
@@ -76,7 +79,8 @@ pub(crate) fn start_kind(
     let (converter, conversions) = Converter::new();
     let state_names = options.state_names.clone();
     let index_names = options.index_names.clone();
-    let bridge = Bridge { mailbox, converter, state_names, index_names };
+    let stall_timeout = options.stall_timeout;
+    let bridge = Bridge { mailbox, converter, state_names, index_names, stall_timeout };
     let entities = if options.state_names.is_empty() {
         start(tasks_encoded(node, &options.name, wire_names, bridge), options)?
     } else {
@@ -134,7 +138,7 @@ impl EncodedEntity for Bridge {
         message: Received,
         cx: &mut Context,
     ) -> Result<(), String> {
-        run_turn(&self.mailbox, state, message, cx).await
+        run_turn(&self.mailbox, self.stall_timeout, state, message, cx).await
     }
 
     fn state_names(&self) -> Vec<String> {

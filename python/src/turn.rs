@@ -14,7 +14,9 @@ use tellwire::bindings::{
 };
 use tellwire::entity::{GaveUp, StoredMessage};
 use tellwire::node::{Context, Delivery, EffectError, Encoded, Envelope};
+use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
+use tokio::time::timeout;
 
 use crate::actor::Sender;
 use crate::effect::{Effect, Limit, Message};
@@ -58,13 +60,25 @@ struct OpenTurn {
     /// Present if the kind has collections.
     rows: Option<Arc<EncodedRows>>,
     /// Present if the turn is an attempt of a task with a limit.
-    slot: Option<LimitSlot>,
+    slot: Option<SlotUser>,
 }
 
-/// Makes an attempt count towards its limit for as long as Python keeps the object.
+/// Makes an attempt count towards its limit while Python keeps the object; see [`SlotGuard`].
 #[pyclass(frozen)]
 pub(crate) struct Slot {
-    _slot: ProcessLocal<LimitSlot>,
+    _slot: ProcessLocal<SlotUser>,
+}
+
+/// Kept by each part of a handler that is still running.
+type SlotUser = watch::Receiver<()>;
+
+/// Keeps an attempt's share of its limit after the turn, until the handler has ended or
+/// `stall_timeout` has passed. Python cannot stop a handler, which must not block its key for good.
+struct SlotGuard {
+    /// `None` only during `drop`.
+    slot: Option<LimitSlot>,
+    users: watch::Sender<()>,
+    stall_timeout: Duration,
 }
 
 /// What a handler has done.
@@ -111,9 +125,31 @@ impl Drop for AbandonGuard<'_> {
     }
 }
 
+impl Drop for SlotGuard {
+    fn drop(&mut self) {
+        if self.users.is_closed() {
+            return;
+        }
+        let Ok(runtime) = Handle::try_current() else { return };
+        let slot = self.slot.take();
+        let users = self.users.clone();
+        let stall_timeout = self.stall_timeout;
+        runtime.spawn(async move {
+            if timeout(stall_timeout, users.closed()).await.is_err() {
+                tracing::warn!(
+                    ?stall_timeout,
+                    "cancelled task is still running, and no longer counts towards its limit"
+                );
+            }
+            drop(slot);
+        });
+    }
+}
+
 /// Has Python handle a message, and applies the result.
 pub(crate) async fn run_turn(
     mailbox: &Sender,
+    stall_timeout: Duration,
     state: &mut Encoded,
     message: Received,
     cx: &mut Context,
@@ -123,7 +159,13 @@ pub(crate) async fn run_turn(
     let (queued, begun) = oneshot::channel();
     let rows = cx.rows_encoded().map(Arc::new);
     let task_ids = cx.task_ids();
-    let open = OpenTurn { done, task_ids, rows: rows.clone(), slot: cx.limit_slot() };
+    let slot_guard = cx.limit_slot().map(|slot| SlotGuard {
+        slot: Some(slot),
+        users: watch::Sender::new(()),
+        stall_timeout,
+    });
+    let slot = slot_guard.as_ref().map(|guard| guard.users.subscribe());
+    let open = OpenTurn { done, task_ids, rows: rows.clone(), slot };
     let turn = Turn {
         key: cx.entity().map(|entity| entity.key.to_string()).unwrap_or_default(),
         number: cx.entity().map_or(0, |entity| entity.number),
@@ -346,6 +388,8 @@ impl Turn {
         // The entity may have been interrupted in the meantime, and has then failed its message.
         let open = self.open.get()?.lock().take();
         if let Some(open) = open {
+            // Release the slot first, so that an ordinary end leaves nothing to wait for.
+            drop(open.slot);
             drop(open.done.send(result));
         }
         Ok(())

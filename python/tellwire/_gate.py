@@ -50,7 +50,7 @@ class Gate:
         self._watch: _native.Running | None = None
         self._on_interrupt: Callable[[], None] | None = None
         self._slot: _native.Slot | None = None
-        """Makes an interrupted attempt count towards its limit, until its last task has ended."""
+        """Makes an interrupted attempt count towards its limit while its tasks clean up."""
 
     async def run(
         self, stalls: WatchedCoroutines, function: Callable[..., _Coroutine], *arguments: object

@@ -222,6 +222,37 @@ async def test_attempt_counts_towards_its_limit_until_its_cleanup_has_ended(plac
     assert events == ["began", "cleaned up", "began"]
 
 
+@pytest.mark.parametrize("place", ["def", "async def"])
+async def test_handler_that_never_returns_stops_counting_towards_its_limit(place: str) -> None:
+    node, resume = tellwire.Node("Test", stall_timeout=0.5), threading.Event()
+    loop, began = asyncio.get_running_loop(), asyncio.Event()
+
+    def blocking(_: Job) -> None:
+        if not began.is_set():
+            loop.call_soon_threadsafe(began.set)
+            resume.wait()
+
+    async def awaiting(_: Job) -> None:
+        is_first = not began.is_set()
+        began.set()
+        while is_first and not resume.is_set():
+            with suppress(asyncio.CancelledError):
+                await asyncio.sleep(0.01)
+
+    host = node.task("call", store=":memory:", limit=one_at_a_time)
+    outcomes = host_senders(node, host(blocking if place == "def" else awaiting))
+    async with testing.isolated(node):
+        try:
+            await start(node, "a")
+            await began.wait()
+            await start(node, "b")
+            await node.entity("sender", "a").ask(Cancel(), timeout=60)
+            assert (await outcomes.get())[0] == "a"
+            assert await asyncio.wait_for(outcomes.get(), 30) == ("b", None)
+        finally:
+            resume.set()
+
+
 async def test_task_that_starts_a_task_gives_up_at_once() -> None:
     async with testing.cluster(1) as (node,):
 
