@@ -1,5 +1,6 @@
 """Kinds in a file: their only host, and deploys that change an index function."""
 
+import gc
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -44,6 +45,8 @@ async def test_second_file_stays_refused_without_seeds(tmp_path: Path) -> None:
             assert await deposit(node, 0) == 500
             with pytest.raises(tellwire.Error, match="tellwire store reclaim"):
                 node.entities("account", store=tmp_path / "second", only_host=True)(add)
+    # The traceback of the error keeps the file open.
+    gc.collect()
     with pytest.raises(tellwire.Error, match="tellwire store reclaim"):
         async with bank(tmp_path / "second", []):
             pass
