@@ -108,6 +108,9 @@ impl SharedSecret {
     /// Returns the reason why the secrets are invalid, or `None` if they are valid.
     #[doc(hidden)]
     pub fn fault(&self) -> Option<String> {
+        if let Err(reason) = self.check_expanded() {
+            return Some(reason.to_owned());
+        }
         let shortest = self.secrets.iter().map(Vec::len).min().unwrap_or_default();
         if shortest < MIN_SECRET_BYTES {
             return Some(format!(
@@ -116,6 +119,16 @@ impl SharedSecret {
         }
         (self.secrets.len() > MAX_SECRETS)
             .then(|| format!("too many secrets (limit {MAX_SECRETS})"))
+    }
+
+    /// Fails if a secret is a reference to a variable, which anyone can guess.
+    #[doc(hidden)]
+    pub fn check_expanded(&self) -> Result<(), &'static str> {
+        if self.secrets.iter().any(|key| is_variable_reference(key)) {
+            return Err("the text is a reference to a variable that was not expanded; pass the \
+                        variable's value");
+        }
+        Ok(())
     }
 
     /// Computes the proofs of `side`, one for each secret.
@@ -169,6 +182,29 @@ fn keys(secret: &[u8]) -> Vec<Vec<u8>> {
     keys.extend(decode_text(secret).map(|text| text.trim_ascii().replace("\r\n", "\n").into()));
     keys.dedup();
     keys
+}
+
+/// Returns whether `key` has the form `${NAME}`, `$(NAME)` or `$NAME`, possibly in quotes.
+fn is_variable_reference(key: &[u8]) -> bool {
+    match key {
+        [b'"', inner @ .., b'"'] | [b'\'', inner @ .., b'\''] => is_unquoted_reference(inner),
+        _ => is_unquoted_reference(key),
+    }
+}
+
+fn is_unquoted_reference(key: &[u8]) -> bool {
+    match key {
+        [b'$', b'{', .., b'}'] | [b'$', b'(', .., b')'] => true,
+        [b'$', name @ ..] => {
+            // A generated password may start with `$` too, but mixes upper and lower case.
+            let is_name = |is_letter: fn(&u8) -> bool| {
+                name.iter().all(|byte| is_letter(byte) || byte.is_ascii_digit() || *byte == b'_')
+            };
+            name.first().is_some_and(|first| !first.is_ascii_digit())
+                && (is_name(u8::is_ascii_uppercase) || is_name(u8::is_ascii_lowercase))
+        }
+        _ => false,
+    }
 }
 
 /// The highest version in the `Hello` of a node that has a secret. Denotes version 1 plus the PDUs

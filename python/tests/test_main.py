@@ -45,6 +45,17 @@ def test_command_line_accepts_a_file_path_and_reports_a_missing_module(programs:
     assert program.seen == [f"module `nowhere` not found in {HERE} or in the installed packages"]
 
 
+@pytest.mark.parametrize("secret", ["", "${THE_SECRET_OF_THE_SHOP}", "$THE_SECRET_OF_THE_SHOP"])
+def test_empty_or_unexpanded_secret_is_refused(
+    secret: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with pytest.raises(tellwire.StartError, match="invalid shared secret"):
+        tellwire.Node("Search", secret=secret).start_blocking()
+    monkeypatch.setenv("UNFILLED_SECRET", secret)
+    with pytest.raises(tellwire.StartError, match="UNFILLED_SECRET"):
+        tellwire.Node("Search", env="UNFILLED").start_blocking()
+
+
 def test_configuration_errors_name_the_remedy(tmp_path: Path) -> None:
     def start_error(**options: object) -> str:
         with pytest.raises(tellwire.StartError) as raised:

@@ -153,6 +153,25 @@ async fn start_fails_on_short_secret() {
 }
 
 #[tokio::test]
+async fn start_fails_on_unexpanded_variable_as_secret() {
+    for text in [
+        "${THE_SECRET_OF_THE_SHOP}",
+        "\"${THE_SECRET_OF_THE_SHOP:-}\"\n",
+        "$(THE_SECRET_OF_THE_SHOP)",
+        "$THE_SECRET_OF_SHOP_2",
+        "$the_secret_of_the_shop",
+    ] {
+        for secret in [SharedSecret::new(text), SharedSecret::new(SECRET).or(text)] {
+            let error = Net::Tcp.builder().shared_secret(secret).start().await.unwrap_err();
+            assert!(matches!(error, StartError::Secret { .. }), "{text}: {error}");
+        }
+    }
+    for password in ["$kQ7vLx2RtZp9WmB4c", "$2b$12$n9qo8uloickgx2zmr", "${k7!vx2#tp9-mb4c+d"] {
+        Net::Tcp.builder().shared_secret(password).start().await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn members_only_actor_refuses_peer_until_it_joins() {
     on_each_transport(async |net| {
         let ada = net.node().await;

@@ -405,22 +405,3 @@ async fn node_that_never_joined_does_not_log_leaving() {
         [0, 1]
     );
 }
-
-/// Runs in child processes, so that the environment variables do not affect other tests.
-#[test]
-fn empty_secret_logs_a_warning() {
-    const NAME: &str = "THE_SECRET_OF_THE_WHOLE_CLUSTER_OF_THE_SHOP";
-    if std::env::var_os("LOOSE_SECRET").is_some() {
-        let (log, _guard) = Log::start();
-        drop(Node::builder("Shop").from_env("LOOSE").unwrap());
-        return eprint!("{}", log.lines().join("\n"));
-    }
-    let stderr_with = |secret: &str| {
-        let test = "log::empty_secret_logs_a_warning";
-        let mut program = std::process::Command::new(std::env::current_exe().unwrap());
-        program.args([test, "--exact", "--nocapture"]).env("LOOSE_SECRET", secret);
-        crate::text(&program.output().unwrap().stderr)
-    };
-    assert!(stderr_with("").starts_with("WARN message=LOOSE_SECRET is empty"));
-    assert_eq!(stderr_with(NAME), "");
-}

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use crate::address::{Address, Endpoint, tidy, with_scheme};
 use crate::node::cluster::seeds::split_seeds;
+use crate::secret::SharedSecret;
 
 /// An environment variable with a value.
 #[derive(Clone, Copy)]
@@ -19,13 +20,15 @@ pub(super) struct Variable<'a> {
 }
 
 impl<'a> Variable<'a> {
-    /// Returns the value as a secret. A path is refused, because anyone can guess it. The file
-    /// may be missing, so an existing directory other than the root suffices.
+    /// Returns the value as a secret. A path or the name of a variable is refused, because anyone
+    /// can guess it. The file may be missing, so an existing directory other than the root
+    /// suffices.
     pub(super) fn secret(self) -> Result<&'a str, String> {
         let Self { prefix, name, value } = self;
         if Path::new(value).ancestors().any(|path| path.parent().is_some() && path.exists()) {
             return Err(format!("the value is a path; use {prefix}{name}_FILE for a file"));
         }
+        SharedSecret::new(value).check_expanded()?;
         Ok(value)
     }
 

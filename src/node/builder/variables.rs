@@ -74,6 +74,7 @@ impl NodeBuilder {
     /// | `SHOP_OUTBOX_MAX_BYTES` and similar | A field of [`Settings`] or [`ClusterSettings`], named by its path, with a value such as `16MiB`, `5s` or `fixed=20s` |
     ///
     /// The preset is applied before individual settings, regardless of the order of the variables.
+    /// An empty variable counts as unset, but an empty secret is an error.
     ///
     /// # Errors
     /// Returns [`VariableError`] if a value is invalid, or if a name is probably a misspelling of a
@@ -119,14 +120,12 @@ impl NodeBuilder {
         let name_prefix = format!("{}_", prefix.trim_end_matches('_'));
         let invalid = |name: &str, why| VariableError { name: format!("{name_prefix}{name}"), why };
         let mut variables = Vec::new();
+        let mut empty_secret = None;
         for (name, value) in environment {
             let name = name.to_str().and_then(|name| name.strip_prefix(&name_prefix));
             let Some(name) = name else { continue };
             match value.to_str().map(|value| unquote(name, value)) {
-                Some("") if matches!(name, "SECRET" | "SECRET_FILE") => tracing::warn!(
-                    "{name_prefix}{name} is empty and is ignored; it does not configure a shared \
-                     secret"
-                ),
+                Some("") if is_secret(name) => empty_secret = Some(name.to_owned()),
                 Some("") => {}
                 _ if known_variables().all(|known| known != name) => {
                     reject_misspelt(name).map_err(|reason| invalid(name, reason))?;
@@ -138,6 +137,12 @@ impl NodeBuilder {
                 Some(value) => variables.push((name.to_owned(), value.to_owned())),
                 None => return Err(invalid(name, "the value is not valid UTF-8".to_owned())),
             }
+        }
+        // A template may set both variables, and fill only one.
+        let has_secret = variables.iter().any(|(name, _)| is_secret(name));
+        if let Some(name) = empty_secret.filter(|_| !has_secret) {
+            let reason = "the value is empty; give it a value, or unset the variable";
+            return Err(invalid(&name, reason.to_owned()));
         }
         variables.sort_by(|(one, _), (other, _)| sort_key(one).cmp(&sort_key(other)));
         warn_if_two_secrets(&variables, &name_prefix);
@@ -273,6 +278,11 @@ fn reject_misspelt(name: &str) -> Result<(), String> {
 /// name, because `SECRET_FORMER` requires the current secret to be set.
 fn sort_key(name: &str) -> (bool, &str) {
     (name != "PRESET", name)
+}
+
+/// Returns whether the variable `name` gives the current secret.
+fn is_secret(name: &str) -> bool {
+    matches!(name, "SECRET" | "SECRET_FILE")
 }
 
 /// Warns if both `SECRET` and `SECRET_FILE` are set. The file takes precedence.
@@ -533,6 +543,10 @@ mod tests {
             ("SHOP_SEEDS", "a:2551, b", "tcp://host:2551"),
             ("SHOP_ALLOW_PLAINTEXT", "maybe", "neither true nor false"),
             ("SHOP_APP_VERSION", "1 0", "SHOP_APP_VERSION: "),
+            ("SHOP_SECRET", " ", "SHOP_SECRET: the value is empty"),
+            ("SHOP_SECRET_FILE", "\"\"", "SHOP_SECRET_FILE: the value is empty"),
+            ("SHOP_SECRET", "${THE_SECRET_OF_THE_SHOP}", "not expanded"),
+            ("SHOP_SECRET", "$THE_SECRET_OF_THE_SHOP", "not expanded"),
             ("SHOP_SECRET_FILE", "/nowhere/at/all", "use SHOP_SECRET to give the text directly"),
             ("SHOP_SECRET_FORMER", "6f1ed002ab5595859014ebf0951522d9", "requires a shared secret"),
             ("SHOP_DOWNING_STRATEGY", "keep-all", "expected keep-majority"),
@@ -557,6 +571,13 @@ mod tests {
                 assert!(!is_address || !error.is_empty(), "{name}={start}");
             }
         }
+    }
+
+    #[test]
+    fn empty_secret_variable_is_unset_if_the_other_gives_the_secret() {
+        let secret = ("SHOP_SECRET", "6f1ed002ab5595859014ebf0951522d9");
+        let node = builder(&[("SHOP_SECRET_FILE", ""), ("SHOP_SECRET_FORMER", ""), secret]);
+        assert_eq!(node.unwrap().secret.unwrap().fault(), None);
     }
 
     #[test]

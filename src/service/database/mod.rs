@@ -22,7 +22,6 @@ pub(super) use self::keys::SERVICE as KEY_SERVICE;
 pub use self::location::Location;
 use self::registration::Registration;
 use self::seeds::DirectorySeeds;
-use crate::diagnostic::{Code, Diagnostic};
 use crate::node::cluster::directory_status::DirectoryStatus;
 use crate::node::hooks::ServicePlan;
 use crate::node::{Node, NodeBuilder, StartError};
@@ -65,8 +64,9 @@ impl NodeBuilder {
     /// By default, the node listens on a free port of the address from which it reaches the
     /// database. [`listen`](Self::listen) and [`advertise`](Self::advertise) change that. A
     /// [`client`](Self::client) needs no reachable address. A [`transport`](Self::transport)
-    /// replaces the authentication through the database with its own, and plain TCP has none. To
-    /// change only the socket options, call `tcp_settings`.
+    /// replaces the authentication through the database with its own. Plain TCP has none, and so
+    /// needs a shared secret or `allow_plaintext`. To change only the socket options, call
+    /// `tcp_settings`.
     ///
     /// [`start`](Self::start) fails if the database is unreachable, or if the node also has seeds,
     /// a members file, a lease backend, or settings that turn off quick failover.
@@ -164,10 +164,7 @@ async fn start_with_directory(
     let builder = builder.before_actors(Box::new(move |node| {
         schemes.get_or_init(|| node.core().transports.keys().copied().collect());
         node.core().slots.insert(status);
-        if !expects_plaintext {
-            report_plaintext(node);
-        }
-        Ok(())
+        if expects_plaintext { Ok(()) } else { refuse_plaintext(node) }
     }));
     // Peers refuse this node until it has registered.
     let (builder, stays_closed) = builder.keep_closed();
@@ -182,22 +179,19 @@ async fn start_with_directory(
     Ok(node)
 }
 
-/// Raises a diagnostic if the node uses a plaintext transport, which bypasses the keys in the
-/// directory.
-fn report_plaintext(node: &Node) {
+/// Fails if the node uses a plaintext transport, which bypasses the keys in the directory.
+fn refuse_plaintext(node: &Node) -> Result<(), StartError> {
     let core = node.core();
     let is_plaintext = |scheme: &str| {
         let transport = core.transports.get(scheme);
         transport.is_some_and(|transport| transport.privacy() == Privacy::Plaintext)
     };
     let mut schemes = core.bound.iter().map(|endpoint| endpoint.scheme());
-    let Some(scheme) = schemes.find(|scheme| is_plaintext(scheme)) else { return };
-    let message = format!(
-        "the node's own transport replaces the keys in the database, and `{scheme}` authenticates \
-         nobody; remove the transport (`tcp_settings` sets socket options), set a shared secret, \
-         or call `allow_plaintext`"
-    );
-    core.diagnostics().raise(Diagnostic::new(Code::NodeUnauthenticated, core.address(), message));
+    let Some(scheme) = schemes.find(|scheme| is_plaintext(scheme)) else { return Ok(()) };
+    Err(refusal(format!(
+        "`{scheme}` would bypass the keys in the database; remove the transport or the endpoint \
+         (`tcp_settings` sets socket options), set a shared secret, or call `allow_plaintext`"
+    )))
 }
 
 /// Returns the local addresses that reach the database and the default routes, in this order and
