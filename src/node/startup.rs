@@ -78,8 +78,7 @@ fn log_plaintext_endpoints(core: &Core) {
     for endpoint in endpoints_with(Privacy::Plaintext) {
         tracing::info!(
             %endpoint,
-            "listening without encryption or certificates; anyone who can reach this endpoint has \
-             the privileges of a member"
+            "listening without encryption or certificates"
         );
     }
 }

@@ -335,21 +335,6 @@ impl PlaintextPolicy {
         };
         is_allowed || transport.privacy() != Privacy::Plaintext
     }
-
-    /// Returns the error message for an endpoint that the policy forbids dialing.
-    pub(crate) fn refusal_message(self, endpoint: &Endpoint) -> String {
-        let scheme = endpoint.scheme();
-        match self {
-            Self::Nowhere => format!(
-                "`{scheme}` is not encrypted and this node is `encrypted_only`: use an encrypted \
-                 scheme for {endpoint}"
-            ),
-            Self::Loopback | Self::Anywhere => format!(
-                "{endpoint} is not a loopback address and `{scheme}` is not encrypted: use an \
-                 encrypted scheme, or call `allow_plaintext` if plaintext is intended"
-            ),
-        }
-    }
 }
 
 /// Returns a hint on how to enable the missing transport for `scheme`.
@@ -364,7 +349,7 @@ pub(crate) fn missing_transport_hint(scheme: &str) -> &'static str {
     }
 }
 
-pub(crate) fn is_loopback(host: &str) -> bool {
+pub(crate) pub(crate) fn is_loopback(host: &str) -> bool {
     let ip = host.parse::<IpAddr>().map(|ip| ip.to_canonical());
     host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback())
 }

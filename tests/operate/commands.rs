@@ -354,7 +354,7 @@ async fn client_certificate_prevents_joining_and_is_reported() {
     let start = async |endpoint: &str, identity: Identity| {
         let builder = Node::builder("Shop").listen(endpoint).preset(Preset::Local);
         let builder = builder.also_listen("tcp://127.0.0.1:0").transport(Tls::new(identity));
-        builder.admin(Peers::Trusted).start().await.unwrap()
+        builder.allow_plaintext().admin(Peers::Trusted).start().await.unwrap()
     };
     let first = start("tls://127.0.0.1:0", authority.identity(&["127.0.0.1"])).await;
     first.cluster().join([first.address()]).await.unwrap();

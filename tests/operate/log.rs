@@ -78,7 +78,7 @@ async fn tls_only_node_skips_plaintext_addresses_in_members_file() {
     std::fs::write(&file, format!("{head}\ntcp://Shop@127.0.0.1:2551\n")).unwrap();
     let node = || {
         let tls = Tls::new(authority.identity(&["127.0.0.1"]));
-        Node::builder("Shop").listen("tls://127.0.0.1:0").transport(tls).encrypted_only()
+        Node::builder("Shop").listen("tls://127.0.0.1:0").transport(tls)
     };
     let seed = node().start().await.unwrap();
     let moved = node().seeds([seed.address()]).members_file(file).start().await.unwrap();

@@ -40,7 +40,8 @@ async fn start(builder: NodeBuilder) -> Node {
 }
 
 fn builder(endpoint: &str) -> NodeBuilder {
-    Node::builder(SYSTEM).listen(endpoint)
+    // Some tests mix `tcp://` nodes with encrypted nodes.
+    Node::builder(SYSTEM).listen(endpoint).allow_plaintext()
 }
 
 #[tokio::test]

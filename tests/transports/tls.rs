@@ -179,13 +179,13 @@ async fn cluster_migrates_from_tcp_to_tls_node_by_node() {
     let tls = || Tls::new(authority.identity(&["127.0.0.1"]));
     let start = async |scheme: &str, seeds: &[&Node]| {
         let builder = Node::builder(SYSTEM).listen(reserve_endpoint(scheme));
-        let builder = builder.preset(Preset::Local).transport(tls());
+        let builder = builder.preset(Preset::Local).transport(tls()).allow_plaintext();
         let node = builder.seeds(seeds.iter().map(|seed| seed.address())).start().await.unwrap();
         within("the node to be up", node.cluster().when_up()).await.unwrap();
         node
     };
     let first = Node::builder(SYSTEM).listen(reserve_endpoint("tcp")).preset(Preset::Local);
-    let mut nodes = vec![first.transport(tls()).start().await.unwrap()];
+    let mut nodes = vec![first.transport(tls()).allow_plaintext().start().await.unwrap()];
     for _ in 0..2 {
         let node = start("tcp", &[&nodes[0]]).await;
         nodes.push(node);
@@ -212,7 +212,8 @@ async fn node_joins_through_additional_endpoint() {
     let ada = ada.start().await.unwrap();
     let seeds = ada.also_listens_on();
     assert_eq!((seeds.len(), seeds[0].scheme()), (1, "tcp"));
-    let bob = builder(authority.identity(&["127.0.0.1"])).seeds(seeds).start().await.unwrap();
+    let bob = builder(authority.identity(&["127.0.0.1"])).allow_plaintext();
+    let bob = bob.seeds(seeds).start().await.unwrap();
     within("bob to be up", bob.cluster().when_up()).await.unwrap();
     assert_eq!(bob.cluster().members().len(), 2);
 }

@@ -111,7 +111,7 @@ mod tests {
         let all = [("TLS_CERT", &*cert), ("TLS_KEY", &key), ("TLS_CA", &ca)];
         // The variables also replace a transport that the program has added.
         let builder = apply(&all).unwrap().add_encrypted_transports([&cert, &key, &ca]).unwrap();
-        let node = builder.encrypted_only().listen("127.0.0.1:0").start().await.unwrap();
+        let node = builder.listen("127.0.0.1:0").start().await.unwrap();
         assert_eq!(node.address().scheme(), "tls");
 
         let (variable, error) = apply(&all[..2]).unwrap_err();

@@ -52,8 +52,13 @@ impl ListenPlan {
     pub(super) async fn bind(self, system: &str, entropy: &Entropy) -> Result<Bound, StartError> {
         let (listen, advertise) = self.endpoints(system)?;
         let scheme = self.default_scheme();
-        let plaintext = self.plaintext;
         let transports = self.transports_by_scheme()?;
+        let can_encrypt =
+            transports.values().any(|transport| transport.privacy() == Privacy::Encrypted);
+        let plaintext = match self.plaintext {
+            PlaintextPolicy::Loopback if can_encrypt => PlaintextPolicy::Nowhere,
+            plaintext => plaintext,
+        };
         let listener = match &listen {
             Some(endpoint) => listen_at(&transports, endpoint, plaintext).await?,
             None => Box::new(ClientListener::new(scheme, entropy.next_u64())?),
@@ -81,13 +86,12 @@ impl ListenPlan {
         let beside_first = self.additional_ip.map(beside_first);
         let mut listeners = vec![listener];
         for endpoint in self.additional.iter().chain(&beside_first) {
-            listeners.push(listen_at(&transports, &tidy(endpoint).parse()?, plaintext).await?);
+            // An additional endpoint may be in plaintext on loopback, even beside encryption.
+            listeners.push(listen_at(&transports, &tidy(endpoint).parse()?, self.plaintext).await?);
         }
-        let can_encrypt =
-            transports.values().any(|transport| transport.privacy() == Privacy::Encrypted);
         let plaintext = match plaintext {
             // A node without an encrypted transport can only dial in plaintext.
-            PlaintextPolicy::Loopback if !can_encrypt => PlaintextPolicy::Anywhere,
+            PlaintextPolicy::Loopback => PlaintextPolicy::Anywhere,
             plaintext => plaintext,
         };
         Ok(Bound { address, listeners, transports, plaintext })

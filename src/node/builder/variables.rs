@@ -67,7 +67,6 @@ impl NodeBuilder {
     /// | `SHOP_SECRET_FORMER`, `SHOP_SECRET_FORMER_FILE` | [`SharedSecret::or`], for rotating the secret |
     /// | `SHOP_SECRET_OPTIONAL` | [`SharedSecret::optional`], if `true` |
     /// | `SHOP_ALLOW_PLAINTEXT` | [`allow_plaintext`](Self::allow_plaintext), if `true` |
-    /// | `SHOP_ENCRYPTED_ONLY` | [`encrypted_only`](Self::encrypted_only), if `true` |
     /// | `SHOP_TLS_CERT`, `SHOP_TLS_KEY`, `SHOP_TLS_CA` | The files of `Identity::from_pem_files`, for `tls://` and `quic://` if their features are enabled |
     /// | `SHOP_PRESET` | [`preset`](Self::preset): `local`, `lan` or `wan` |
     /// | `SHOP_DOWNING_STRATEGY` | [`downing`](Self::downing): `keep-majority`, `static-quorum=3`, `keep-oldest`, `keep-oldest=alone` ([`Alone::Keep`](crate::membership::downing::Alone::Keep)) or `down-all`; ` role=db` may follow the first four |
@@ -189,8 +188,7 @@ impl NodeBuilder {
                 self.change_secret(|secret| Ok(secret.optional()))?
             }
             "ALLOW_PLAINTEXT" if variable.is_true()? => self.allow_plaintext(),
-            "ENCRYPTED_ONLY" if variable.is_true()? => self.encrypted_only(),
-            "SECRET_OPTIONAL" | "ALLOW_PLAINTEXT" | "ENCRYPTED_ONLY" => self,
+            "SECRET_OPTIONAL" | "ALLOW_PLAINTEXT" => self,
             // `apply_tls_variables` has already processed these variables together.
             name if certificate::TLS_VARIABLES.contains(&name) => self,
             "DOWNING_STRATEGY" => {
@@ -437,7 +435,6 @@ const NON_SETTING_VARIABLES: &[&str] = &[
     "SECRET_FORMER_FILE",
     "SECRET_OPTIONAL",
     "ALLOW_PLAINTEXT",
-    "ENCRYPTED_ONLY",
     "TLS_CERT",
     "TLS_KEY",
     "TLS_CA",

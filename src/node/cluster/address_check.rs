@@ -127,7 +127,7 @@ pub(crate) fn join_advice(core: &Core, progress: Option<&JoinProgress>) -> Optio
     is_encrypted(member).then(|| {
         format!(
             "{member} admits only nodes that it may dial, and rejects this node at {own_address} \
-             if it is `encrypted_only` or lacks `allow_plaintext`"
+             if it lacks `allow_plaintext`"
         )
     })
 }

@@ -18,7 +18,11 @@ pub(super) async fn dial(core: &Core, to: &Address, limit: Duration) -> Result<L
         return Err(DialError::UnknownScheme(to.scheme().to_owned()));
     };
     if !core.plaintext.allows(&**transport, to.host()) {
-        return Err(DialError::Plaintext(core.plaintext.refusal_message(&to.endpoint())));
+        return Err(DialError::Plaintext(format!(
+            "{} is not encrypted, and this node has an encrypted transport: use an encrypted \
+             scheme, or call `allow_plaintext` if plaintext is intended",
+            to.endpoint()
+        )));
     }
     let is_client = transport.why_no_member().is_some();
     match tokio::time::timeout(limit, unless_it_panics(async { transport.dial(to).await })).await {

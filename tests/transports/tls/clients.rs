@@ -322,7 +322,7 @@ async fn first_seed_with_a_different_scheme_forms_no_second_cluster() {
     let identity = Authority::new("the shop").identity(&["127.0.0.1"]);
     let start = async |scheme: &str| {
         let node = builder(identity.clone()).listen(format!("{scheme}://127.0.0.1:0"));
-        node.cluster_settings(ClusterSettings::local()).start().await.unwrap()
+        node.allow_plaintext().cluster_settings(ClusterSettings::local()).start().await.unwrap()
     };
     let endpoint = |scheme, node: &Node| format!("{scheme}://127.0.0.1:{}", node.address().port());
     let mut nodes = Vec::new();
@@ -545,7 +545,7 @@ async fn client_only_ca_with_the_name_of_the_root_admits_no_member() {
     issued.certificate += &client_ca.pem();
     let tls = Tls::new(authority.identity_of(&issued));
     let mut events = ada.events();
-    let bob = Node::builder(SYSTEM).listen("tcp://127.0.0.1:0").transport(tls);
+    let bob = Node::builder(SYSTEM).listen("tcp://127.0.0.1:0").transport(tls).allow_plaintext();
     let bob = bob.seeds([ada.address()]).start().await.unwrap();
     let reason = event(&mut events, |event| match event {
         NodeEvent::HandshakeRefused { why: reason, .. } => Some(reason),

@@ -1,5 +1,5 @@
-//! Tests of the plaintext policy: a node with an encrypted transport never contacts other machines
-//! in plaintext, unless plaintext is explicitly allowed.
+//! Tests of the plaintext policy: a node with an encrypted transport never dials in plaintext,
+//! unless plaintext is explicitly allowed.
 //!
 //! The mock plaintext transport only records the dialled endpoints, so no traffic leaves this
 //! process.
@@ -75,43 +75,39 @@ async fn plaintext_dial_to_remote_host_is_refused_and_names_setting() {
         let error = till.ask_if_up::<_, Doubled>(&Double(4), LONG).await.unwrap_err();
         assert!(error.to_string().contains("allow_plaintext"), "{error}");
     }
-    // Plaintext is allowed on the loopback interface.
-    let loopback = ada.resolve("tcp://Test@127.0.0.1:7/user/till").unwrap();
-    loopback.tell(&Note { from: 0, seq: 0 }).unwrap();
-    until("the dial", || dials.contains("tcp://127.0.0.1:7")).await;
     assert!(!dials.contains("tcp://till.shop:2551"));
 }
 
 #[tokio::test]
-async fn encrypted_only_forbids_plaintext_even_on_loopback() {
+async fn encrypted_transport_forbids_plaintext_even_on_loopback() {
     let authority = Authority::new("the shop");
-    let (ada, dials) = tls(&authority);
-    let refused = ada.encrypted_only().also_listen("tcp://127.0.0.1:0").start().await.unwrap_err();
+    let (ada, _) = tls(&authority);
+    let refused = ada.listen("tcp://127.0.0.1:0").start().await.unwrap_err();
     assert!(matches!(refused, StartError::Unencrypted { .. }), "{refused}");
     let (ada, _) = tls(&authority);
-    let refused = ada.encrypted_only().advertise("tcp://localhost:2551").start().await.unwrap_err();
+    let refused = ada.advertise("tcp://localhost:2551").start().await.unwrap_err();
     assert!(matches!(refused, StartError::Unencrypted { .. }), "{refused}");
 
-    let (ada, _) = tls(&authority);
-    let ada = ada.encrypted_only().start().await.unwrap();
+    let (ada, dials) = tls(&authority);
+    let ada = ada.start().await.unwrap();
     ada.cluster().join([ada.address()]).await.unwrap();
     let loopback = ada.resolve("tcp://Test@127.0.0.1:7/user/till").unwrap();
     let error = loopback.ask_if_up::<_, Doubled>(&Double(4), LONG).await.unwrap_err();
-    assert!(error.to_string().contains("encrypted_only"), "{error}");
+    assert!(error.to_string().contains("allow_plaintext"), "{error}");
     assert!(!dials.contains("tcp://127.0.0.1:7"));
 
     // A node with a plaintext address cannot become a member, even with a valid certificate.
     let mut events = ada.events();
     let bob = builder(authority.identity(&["127.0.0.1"])).listen("tcp://127.0.0.1:0");
-    let bob = bob.seeds([ada.address()]).start().await.unwrap();
+    let bob = bob.allow_plaintext().seeds([ada.address()]).start().await.unwrap();
     let refused = event(&mut events, |event| match event {
         NodeEvent::HandshakeRefused { why: reason, .. } => Some(reason),
         _ => None,
     });
     let reason = refused.await;
-    assert!(reason.contains("encrypted_only") && !reason.contains("firewall"), "{reason}");
+    assert!(reason.contains("allow_plaintext") && !reason.contains("firewall"), "{reason}");
     assert_eq!(ada.cluster().members().len(), 1);
-    wait_for(&bob, Code::NodeNotJoined, |problem| problem.message.contains("`encrypted_only`"))
+    wait_for(&bob, Code::NodeNotJoined, |problem| problem.message.contains("`allow_plaintext`"))
         .await;
 
     // After the peer has stopped, forbidden dials of its address cause no further refusal event.
@@ -122,7 +118,7 @@ async fn encrypted_only_forbids_plaintext_even_on_loopback() {
         .await
         .unwrap_err()
         .to_string()
-        .contains("encrypted_only")
+        .contains("allow_plaintext")
     {}
     ada.shutdown(LONG).await;
     while let Some(event) = events.next().await {
@@ -147,7 +143,7 @@ async fn node_with_remote_plaintext_address_cannot_join() {
     let mut events = ada.events();
     let bob = builder(authority.identity(&["127.0.0.1", "till.shop"])).seeds([ada.address()]);
     let bob = bob.listen("tcp://127.0.0.1:0").advertise("tcp://till.shop:2551");
-    let bob = bob.start().await.unwrap();
+    let bob = bob.allow_plaintext().start().await.unwrap();
     let refused = event(&mut events, |event| match event {
         NodeEvent::HandshakeRefused { peer, why: reason, .. } if peer == Some(bob.address()) => {
             Some(reason)
@@ -188,7 +184,8 @@ async fn first_seed_that_may_dial_no_other_seed_forms_a_cluster_only_on_request(
     };
     let ada = start_first_seed(&["tcp://till.shop:2551"]).await;
     // Bob also has a seed that may be dialled but does not answer.
-    let bob = start_first_seed(&["tcp://till.shop:2551", "tcp://127.0.0.1:2551"]).await;
+    let absent = Net::tls().unused_address().address.endpoint().to_string();
+    let bob = start_first_seed(&["tcp://till.shop:2551", &absent]).await;
     within("a cluster", bob.cluster().when_up()).await.unwrap();
     tokio::time::sleep(2 * ClusterSettings::local().join.seed_timeout).await;
     let problem = not_joined(&ada).await;
@@ -243,9 +240,8 @@ async fn peer_with_duplicate_uid_is_not_dialled_back_in_plaintext() {
 #[tokio::test]
 async fn tls_mismatch_is_resolved_when_the_peer_answers_over_tls() {
     let authority = Authority::new("the shop");
-    let node = || super::node(authority.identity(&["127.0.0.1"]));
-    let ada = node().await;
-    let bob = node().await;
+    let ada = builder(authority.identity(&["127.0.0.1"])).allow_plaintext().start().await.unwrap();
+    let bob = super::node(authority.identity(&["127.0.0.1"])).await;
     let as_tcp = Address::new("tcp", SYSTEM, "127.0.0.1", bob.address().port()).unwrap();
     let target = ada.resolve(format!("{as_tcp}/user/double")).unwrap();
     target.ask_if_up::<_, Doubled>(&Double(4), LONG).await.unwrap_err();
@@ -274,13 +270,14 @@ async fn local_peer_dialled_in_plaintext_is_not_trusted() {
     // Add an endpoint that is unencrypted, but not open to everyone.
     let ada = builder(Authority::new("the shop").identity(&["127.0.0.1"]));
     let ada = ada.transport(InProcessNetwork::new()).also_listen("mem://ada:1");
-    let ada = ada.start().await.unwrap();
+    let ada = ada.allow_plaintext().start().await.unwrap();
     let reply = async |number: u32, cx: &mut Context| cx.reply(&number);
     for (path, peers) in [("/user/trusted", Peers::Trusted), ("/user/local", Peers::Local)] {
         ada.actor::<u32, _>(path, reply).accept::<u32>().only_from(peers).spawn().unwrap();
     }
     let untrusted_tls = Tls::new(Authority::new("anybody").identity(&["127.0.0.1"]));
-    let untrusted = Net::Tcp.builder().transport(untrusted_tls).start().await.unwrap();
+    let untrusted = Net::Tcp.builder().transport(untrusted_tls).allow_plaintext();
+    let untrusted = untrusted.start().await.unwrap();
     let helper = untrusted.spawn("/user/helper", reply).unwrap();
     let ask = async |from: &Node, path: String| {
         from.resolve(path).unwrap().ask::<u32, u32>(&7, LONG).await
