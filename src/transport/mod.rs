@@ -349,7 +349,7 @@ pub(crate) fn missing_transport_hint(scheme: &str) -> &'static str {
     }
 }
 
-pub(crate) pub(crate) fn is_loopback(host: &str) -> bool {
+pub(crate) fn is_loopback(host: &str) -> bool {
     let ip = host.parse::<IpAddr>().map(|ip| ip.to_canonical());
     host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback())
 }
