@@ -70,7 +70,8 @@ tellwire::remote_messages! {
 pub(super) async fn run(url: &str, seeds: &[String]) -> Result<(), Box<dyn Error>> {
     let store = Store::connect(url).await?;
     let seed = seeds.first().cloned().unwrap_or_else(endpoint);
-    let node = Node::builder("Mixed").listen(endpoint()).seeds([seed]).start().await?;
+    let node =
+        Node::builder("Mixed").listen(endpoint()).allow_plaintext().seeds([seed]).start().await?;
     let games = node.entities_with("game", Game::default(), play);
     let games = games.shards(16).persist_in(&store).start()?;
     let weeks = node.entities_with("week", Week::default(), work);
