@@ -1,7 +1,6 @@
-//! Model checking of succession. A lost member, or a seed that was never a member, contends for the
-//! cluster's lease, while members restart and anybody loses or regains the backend in any order.
-//! An operator may dismiss the seed while it is not running. The seed then starts only by asking
-//! the members for admission, because a dismissal promises that it does not run out of their reach.
+//! Model checking of succession. A node outside the cluster contends for the cluster's lease, while
+//! members restart and anybody loses or regains the backend in any order. The contender is a lost
+//! member, or a stranger of which no member has ever heard.
 //!
 //! The cluster has an old seat, which relays, and a young seat. A tick stands for 5 s: the lease
 //! lasts three ticks, work relies on it for two, and a contender waits for two. Within a tick, a
@@ -17,12 +16,8 @@ fn one_cluster_serves_and_keeps_its_lease_through_an_outage() {
 #[test]
 fn every_rule_of_succession_is_needed() {
     for (rule, property) in [
+        (Rule::CompleteClusterNeedsLease, EXCLUSIVITY),
         (Rule::WorkStopsBeforeExpiry, EXCLUSIVITY),
-        (Rule::LossesAreShared, EXCLUSIVITY),
-        (Rule::JoinerAssumesLosses, EXCLUSIVITY),
-        (Rule::AbsentSeedIsMissed, EXCLUSIVITY),
-        (Rule::RequestEndsDismissal, EXCLUSIVITY),
-        (Rule::DismissalsAreInherited, INDEPENDENCE),
         (Rule::SucceededClusterEnds, EXCLUSIVITY),
         (Rule::ContenderWaits, PRECEDENCE),
         (Rule::YoungSeatRelays, LIVENESS),
@@ -37,12 +32,9 @@ fn violations(without: Option<Rule>) -> Vec<&'static str> {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Rule {
+    /// Work needs the lease even if the cluster has lost no member.
+    CompleteClusterNeedsLease,
     WorkStopsBeforeExpiry,
-    LossesAreShared,
-    JoinerAssumesLosses,
-    AbsentSeedIsMissed,
-    RequestEndsDismissal,
-    DismissalsAreInherited,
     SucceededClusterEnds,
     ContenderWaits,
     YoungSeatRelays,
@@ -56,9 +48,9 @@ struct Succession {
 struct State {
     /// The old seat and the young seat.
     seats: [Seat; 2],
-    third: Third,
-    /// The link of the third node, once that node runs outside the cluster.
-    contender: Option<Link>,
+    /// The link of the node outside the cluster.
+    contender: Link,
+    is_contender_stranger: bool,
     is_held_by_successor: bool,
     /// The ticks until the lease expires.
     lease: u8,
@@ -67,25 +59,11 @@ struct State {
     was_displaced: bool,
 }
 
-/// What the third node is to the cluster.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
-enum Third {
-    /// A member that is no seed, and may have been lost.
-    #[default]
-    Member,
-    /// A seed that was never a member.
-    Seed,
-    DismissedSeed,
-}
-
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 struct Seat {
     link: Link,
     /// The ticks for which the seat relies on its latest renewal.
     relies: u8,
-    /// Whether the cluster misses a member, or `None` until a joiner has been told.
-    knows_loss: Option<bool>,
-    knows_dismissal: bool,
 }
 
 /// A process's connection to the backend.
@@ -99,15 +77,11 @@ struct Link {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
     Tick,
-    LoseMember,
-    StartSeed,
-    DismissSeed,
     Contend,
     ToggleContenderLink,
     ToggleLink(usize),
     Renew(usize),
     Restart(usize),
-    LearnLosses(usize),
 }
 
 impl Model for Succession {
@@ -115,16 +89,14 @@ impl Model for Succession {
     type Action = Step;
 
     fn init_states(&self) -> Vec<State> {
-        let link = Link { up_for: Some(0), has_asked: true };
-        let seat = Seat { link, relies: RELIED_ON, knows_loss: Some(false), ..Seat::default() };
-        let with = |third| State { seats: [seat; 2], third, lease: LEASE, ..State::default() };
-        vec![with(Third::Member), with(Third::Seed)]
+        let seat = Seat { link: Link { up_for: Some(0), has_asked: true }, relies: RELIED_ON };
+        let state = State { seats: [seat; 2], lease: LEASE, ..State::default() };
+        vec![state, State { is_contender_stranger: true, ..state }]
     }
 
     fn actions(&self, _: &State, steps: &mut Vec<Step>) {
-        steps.extend([Step::Tick, Step::LoseMember, Step::Contend, Step::ToggleContenderLink]);
-        steps.extend([Step::StartSeed, Step::DismissSeed]);
-        for kind in [Step::ToggleLink, Step::Renew, Step::Restart, Step::LearnLosses] {
+        steps.extend([Step::Tick, Step::Contend, Step::ToggleContenderLink]);
+        for kind in [Step::ToggleLink, Step::Renew, Step::Restart] {
             steps.extend([0, 1].map(kind));
         }
     }
@@ -146,10 +118,6 @@ impl Model for Succession {
                 let member_is_connected = state.seats.iter().any(|seat| is_connected(seat.link));
                 !member_is_connected || state.is_held_by_successor || model.cluster_serves(state)
             }),
-            Property::always(INDEPENDENCE, |model: &Self, state: &State| {
-                let is_informed = state.seats.iter().all(|seat| seat.knows_loss.is_some());
-                state.third != Third::DismissedSeed || !is_informed || model.cluster_serves(state)
-            }),
         ]
     }
 }
@@ -160,13 +128,9 @@ impl Succession {
     }
 
     fn cluster_serves(&self, state: &State) -> bool {
-        let counts_seed = state.third != Third::Member && self.has(Rule::AbsentSeedIsMissed);
-        let may_be_succeeded = |seat: &Seat| {
-            seat.knows_loss.unwrap_or(self.has(Rule::JoinerAssumesLosses))
-                || (counts_seed && !seat.knows_dismissal)
-        };
+        let needs_lease = !state.is_contender_stranger || self.has(Rule::CompleteClusterNeedsLease);
         let [old, young] = &state.seats;
-        let old_grants = old.relies > 0 || !may_be_succeeded(old);
+        let old_grants = old.relies > 0 || !needs_lease;
         let young_grants = young.relies > 0 && self.has(Rule::YoungSeatRelays);
         !state.has_ended && (old_grants || young_grants)
     }
@@ -175,45 +139,13 @@ impl Succession {
     fn apply(&self, state: &mut State, step: Step) -> Option<()> {
         match step {
             Step::Tick => state.tick()?,
-            Step::LoseMember => {
-                (state.third == Third::Member && state.contender.is_none()).then_some(())?;
-                state.contender = Some(Link::default());
-                for seat in &mut state.seats {
-                    seat.knows_loss = Some(true);
-                }
-            }
-            Step::StartSeed => {
-                (state.third != Third::Member && state.contender.is_none()).then_some(())?;
-                (state.third, state.contender) = (Third::Seed, Some(Link::default()));
-                // The request is recorded as a loss too, but that is forgotten after an hour.
-                for seat in &mut state.seats {
-                    seat.knows_dismissal &= !self.has(Rule::RequestEndsDismissal);
-                }
-            }
-            Step::DismissSeed => {
-                (state.third == Third::Seed && state.contender.is_none()).then_some(())?;
-                state.third = Third::DismissedSeed;
-                for seat in &mut state.seats {
-                    seat.knows_dismissal = true;
-                }
-            }
             Step::Contend => self.contend(state)?,
-            Step::ToggleContenderLink => state.contender.as_mut()?.toggle(),
+            Step::ToggleContenderLink => state.contender.toggle(),
             Step::ToggleLink(seat) => state.seats[seat].link.toggle(),
             Step::Renew(seat) => self.renew(state, seat)?,
             Step::Restart(seat) => {
-                let link = state.seats[seat].link;
-                let link = Link { up_for: link.up_for.map(|_| 0), has_asked: false };
-                let knows_loss = (!self.has(Rule::LossesAreShared)).then_some(false);
-                state.seats[seat] = Seat { link, knows_loss, ..Seat::default() };
-            }
-            Step::LearnLosses(seat) => {
-                let teller = state.seats[1 - seat];
-                let seat = &mut state.seats[seat];
-                seat.knows_loss.is_none().then_some(())?;
-                seat.knows_loss = Some(teller.knows_loss?);
-                seat.knows_dismissal |=
-                    teller.knows_dismissal && self.has(Rule::DismissalsAreInherited);
+                let up_for = state.seats[seat].link.up_for.map(|_| 0);
+                state.seats[seat] = Seat { link: Link { up_for, has_asked: false }, relies: 0 };
             }
         }
         Some(())
@@ -233,7 +165,7 @@ impl Succession {
     }
 
     fn contend(&self, state: &mut State) -> Option<()> {
-        let contender = state.contender.as_mut()?;
+        let contender = &mut state.contender;
         let up_for = contender.up_for?;
         contender.has_asked = true;
         let has_waited = up_for >= GRACE || !self.has(Rule::ContenderWaits);
@@ -253,7 +185,7 @@ impl Succession {
 
 impl State {
     fn tick(&mut self) -> Option<()> {
-        for link in self.seats.iter_mut().map(|seat| &mut seat.link).chain(&mut self.contender) {
+        for link in self.seats.iter_mut().map(|seat| &mut seat.link).chain([&mut self.contender]) {
             (link.has_asked || link.up_for.is_none()).then_some(())?;
             let up_for = link.up_for.map(|ticks| (ticks + 1).min(GRACE + 1));
             *link = Link { up_for, has_asked: false };
@@ -275,7 +207,6 @@ impl Link {
 const EXCLUSIVITY: &str = "a cluster that has a successor never serves";
 const PRECEDENCE: &str = "a member that reconnects in time keeps the lease";
 const LIVENESS: &str = "a cluster that reaches the backend serves, unless it has a successor";
-const INDEPENDENCE: &str = "a cluster that has dismissed its absent seed needs no backend";
 const LEASE: u8 = 3;
 const RELIED_ON: u8 = 2;
 const GRACE: u8 = 2;
