@@ -16,6 +16,7 @@ use tellwire::Store;
 use tellwire::testkit::{Postgres, reserve_port};
 use tempfile::TempDir;
 
+use super::locks::check_cancellation;
 use crate::common::until;
 
 /// A shell script that generates the test certificates. `self`, `v1` and `chained` follow the three
@@ -242,6 +243,43 @@ async fn server_certificates_are_verified_as_psql_verifies_them() {
     fixture.serve("outside").await;
     fixture.check_store("", full, Err("certificate"));
     fixture.finish();
+}
+
+#[tokio::test]
+async fn remote_server_is_verified_without_sslmode() {
+    let Some(mut fixture) = Fixture::start().await else { return };
+    let remote = "URL?host=one.db.test&hostaddr=127.0.0.1";
+    let misnamed = "URL?host=other.test&hostaddr=127.0.0.1";
+    for variables in ["SSL_CERT_FILE=self.crt", "SSL_CERT_FILE=/nowhere"] {
+        fixture.check_store(
+            variables,
+            remote,
+            Err("not signed by a trusted CA; set `sslrootcert`"),
+        );
+    }
+    fixture.check_store("", &format!("{misnamed}&sslrootcert=root.crt"), Err("sslmode=require"));
+    fixture.check_store("SSL_CERT_FILE=root.crt", misnamed, Err("not valid for"));
+
+    fixture.check_store("", &format!("{remote}&sslrootcert=root.crt"), Ok(()));
+    fixture.check_store("HOME=home", remote, Ok(()));
+    fixture.check_store("SSL_CERT_FILE=root.crt", remote, Ok(()));
+    // A named file replaces the system's roots, even if the file is missing.
+    let system = "SSL_CERT_FILE=root.crt";
+    fixture.check_store(system, &format!("{remote}&sslrootcert=self.crt"), Err("not signed by"));
+    fixture.check_store(&format!("{system} PGSSLROOTCERT=/nowhere"), remote, Err("/nowhere"));
+
+    fixture.check_both("", &format!("{misnamed}&sslmode=require"), Ok(()));
+    fixture.check_both("PGSSLMODE=require", misnamed, Ok(()));
+    let local_first = "PAIRS host=other.test hostaddr=127.0.0.1,127.0.0.1";
+    fixture.check_store("SSL_CERT_FILE=self.crt", local_first, Ok(()));
+    fixture.finish();
+}
+
+#[tokio::test]
+async fn query_is_cancelled_over_tls() {
+    let Some(fixture) = Fixture::start().await else { return };
+    let url = fixture.server.url("postgres", "postgres");
+    check_cancellation(&fixture.server, &url, &fixture.expand("URL?sslmode=require")).await;
 }
 
 #[tokio::test]

@@ -8,18 +8,21 @@ mod idle_cost;
 mod keys;
 mod leases;
 mod libpq;
+mod locks;
 mod pooler;
 mod processes;
 pub(crate) mod relay;
 mod resource_usage;
+mod search_path;
 mod tls;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tellwire::Node;
 use tellwire::journal::{Journal, JournalError, Store, StoreError};
-
+use tokio::runtime::Runtime;
 use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::timeout;
 
 use crate::common::log::Log;
 use crate::common::{Net, until, within};
@@ -75,6 +78,26 @@ impl OpenTransaction {
         let sql = format!("SELECT {expression} FROM pg_stat_activity WHERE {filter}");
         server().unwrap().run(&self.url, &sql).unwrap()
     }
+}
+
+#[test]
+fn abandoned_read_does_not_delay_the_end_of_the_runtime() {
+    let Some(server) = server() else { return };
+    let url = server.database().unwrap();
+    let relay_runtime = Runtime::new().unwrap();
+    let relay = relay_runtime.block_on(relay::Relay::start(server.socket(), &url));
+    let runtime = Runtime::new().unwrap();
+    runtime.block_on(async {
+        let (_node, journal) = numbers(relay.url()).await;
+        journal.append(&7).await.unwrap();
+        relay.set_closed(true);
+        let mut records = journal.records(1);
+        timeout(Duration::from_millis(500), records.next()).await.unwrap_err();
+    });
+    let dropped_at = Instant::now();
+    drop(runtime);
+    // A read is retried for 30 s while its caller waits.
+    assert!(dropped_at.elapsed() < Duration::from_secs(20));
 }
 
 #[tokio::test]

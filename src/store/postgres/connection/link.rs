@@ -11,6 +11,7 @@ use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Config, Error, Row, RowStream, SimpleQueryMessage};
 
 use super::array::Array;
+use super::cancel::Route;
 use super::notices::Notices;
 use super::settings::{Connector, QUERY_TIMEOUT, Target};
 use crate::store::postgres::transfer::presence::MARK_SESSION;
@@ -21,9 +22,10 @@ pub(crate) struct Link {
     client: Client,
     task: AbortHandle,
     notices: Notices,
-    /// The TLS connector for the separate connection that cancels a query.
-    tls: Connector,
+    /// The route of the separate connection that cancels a query.
+    route: Route,
     is_writable: bool,
+    has_open_path: bool,
 }
 
 /// The reason why a call failed. The strings are only displayed, never inspected.
@@ -144,25 +146,31 @@ fn root_cause(mut error: &dyn std::error::Error) -> String {
 }
 
 impl Link {
-    pub(crate) async fn open(config: &Config, tls: Connector) -> Result<Self, Error> {
-        let (client, connection) = config.connect(tls.clone()).await?;
+    pub(super) async fn open(config: &Config, tls: Connector, route: Route) -> Result<Self, Error> {
+        let (client, connection) = config.connect(tls).await?;
         let notices = Notices::default();
-        let task = Handle::current().spawn(notices.clone().watch(connection));
-        Ok(Self { client, task: task.abort_handle(), notices, tls, is_writable: false })
+        let task = Handle::current().spawn(notices.clone().watch(connection)).abort_handle();
+        Ok(Self { client, task, notices, route, is_writable: false, has_open_path: true })
     }
 
     /// Returns this connection if its server accepts writes, or if the store only reads. Marks the
     /// session of a writable store.
     pub(crate) async fn start_session(mut self, target: &Target) -> Result<Self, Failure> {
         let mark = if target.is_read_only() { "NULL" } else { MARK_SESSION };
-        let sql = format!("SELECT current_setting('transaction_read_only'), {mark}");
+        // The search path is not known to be safe yet, so every name is qualified.
+        let sql = format!(
+            "SELECT pg_catalog.current_setting('transaction_read_only'), {HAS_OPEN_PATH}, {mark}"
+        );
         let messages = self.client.simple_query(&sql).await;
-        let is_on = |message: &SimpleQueryMessage| match message {
-            SimpleQueryMessage::Row(row) => matches!(row.try_get(0), Ok(Some("on"))),
-            _ => false,
-        };
         let messages = messages.map_err(|error| target.login_failure(&error))?;
-        self.is_writable = !messages.iter().any(is_on);
+        let column = |index: usize| {
+            messages.iter().find_map(|message| match message {
+                SimpleQueryMessage::Row(row) => row.try_get(index).ok().flatten(),
+                _ => None,
+            })
+        };
+        self.is_writable = column(0) != Some("on");
+        self.has_open_path = column(1) != Some("f");
         if !self.is_writable && !target.is_read_only() {
             return Err(Failure::Transient(READ_ONLY.to_owned()));
         }
@@ -172,6 +180,12 @@ impl Link {
     /// Returns whether the server accepted writes when the session started.
     pub(crate) fn is_writable(&self) -> bool {
         self.is_writable
+    }
+
+    /// Returns whether every role could put functions on the session's `search_path`. An overload
+    /// there would run as the store's user wherever its argument types fit better.
+    pub(super) fn has_open_path(&self) -> bool {
+        self.has_open_path
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -202,8 +216,7 @@ impl Link {
     ) -> Result<Vec<Row>, Failure> {
         let rows = self.commit_within(target, limit, sql, args).await;
         if rows.as_ref().is_err_and(|failure| *failure == Failure::TimedOut(limit)) {
-            let token = self.client.cancel_token();
-            drop(timeout(CANCEL_TIMEOUT, token.cancel_query(self.tls.clone())).await);
+            self.route.cancel(self.client.cancel_token()).await;
         }
         rows
     }
@@ -370,8 +383,16 @@ pub(crate) fn escaped(text: &str) -> Cow<'_, str> {
 
 const READ_ONLY: &str =
     "the database is read-only: it is a standby, or `default_transaction_read_only` is on";
-/// The timeout for sending a cancellation request to the server.
-const CANCEL_TIMEOUT: Duration = Duration::from_secs(1);
+/// A condition that holds if `PUBLIC` may create objects in a schema on the search path, or may
+/// create a schema that the path names, such as `$user`. Temporary functions are never searched.
+const HAS_OPEN_PATH: &str = "EXISTS (SELECT \
+    FROM pg_catalog.unnest(pg_catalog.current_schemas(false)::pg_catalog.text[]) name \
+    WHERE NOT pg_catalog.starts_with(name, 'pg_temp') \
+        AND pg_catalog.has_schema_privilege('public', name, 'CREATE')) \
+    OR pg_catalog.has_database_privilege('public', \
+        pg_catalog.current_database()::pg_catalog.text, 'CREATE') \
+    AND pg_catalog.current_setting('search_path') \
+        OPERATOR(pg_catalog.!~) '^[ \",]*(pg_[a-z]+[ \",]*)*$'";
 
 /// Converts a number to `bigint`, saturating at the maximum, because PostgreSQL has no unsigned
 /// integers.

@@ -142,11 +142,7 @@ impl Target {
         let no_standby = (text(3).is_empty() && has_standbys).then_some(
             "`synchronous_standby_names` is empty: a failover can lose acknowledged writes",
         );
-        let open_path = settings.get::<_, bool>(7).then_some(
-            "every role may create functions in a schema on `search_path`, and can thereby run code \
-             as this user; run `REVOKE CREATE ON SCHEMA public FROM PUBLIC`, or change the path",
-        );
-        Ok([no_fsync, no_standby, open_path].into_iter().flatten().collect())
+        Ok([no_fsync, no_standby].into_iter().flatten().collect())
     }
 
     /// Refuses to create a store in a database that cannot represent every key and name. An
@@ -191,9 +187,7 @@ const SETTINGS: &str = "SELECT current_setting('server_version_num')::int4, \
     current_setting('fsync'), current_setting('default_transaction_isolation'), \
     current_setting('synchronous_standby_names'), \
     (SELECT count(*) FROM pg_stat_replication), current_setting('server_version'), \
-    current_setting('server_encoding'), \
-    EXISTS (SELECT FROM pg_catalog.unnest(current_schemas(false)) name \
-        WHERE pg_catalog.has_schema_privilege('public', name::text, 'CREATE'))";
+    current_setting('server_encoding')";
 /// Checks whether the tables exist. The query fails for a user without access to the schema.
 const TABLES_EXIST: &str = "SELECT to_regclass('tellwire.about') IS NOT NULL";
 const LACKS_INSERT: &str = "SELECT NOT pg_catalog.has_table_privilege('tellwire.about', 'INSERT')";

@@ -4,7 +4,6 @@
 use std::fs;
 
 use crate::store::Store;
-use crate::store::postgres::connection::settings::Target;
 use crate::testkit::Postgres;
 
 /// Returns a migrated database with data that the privileged functions could change.
@@ -109,19 +108,6 @@ async fn schema_changes_call_no_function_from_the_search_path() {
         server.run(&url, overloads).unwrap();
         Store::connect(&url).await.unwrap();
     }
-}
-
-#[tokio::test]
-async fn connection_warns_if_everyone_may_create_on_the_search_path() {
-    let Some(server) = Postgres::start().unwrap() else { return };
-    let url = server.database().unwrap();
-    let warnings = async |change: &str| {
-        server.run(&url, change).unwrap();
-        Target::parse(&url).unwrap().open().await.unwrap().2.len()
-    };
-    let usual = warnings("REVOKE CREATE ON SCHEMA public FROM PUBLIC").await;
-    assert_eq!(warnings("CREATE SCHEMA open; GRANT CREATE ON SCHEMA open TO PUBLIC").await, usual);
-    assert_eq!(warnings("GRANT CREATE ON SCHEMA public TO PUBLIC").await, usual + 1);
 }
 
 /// The `SECURITY DEFINER` functions that a role can call, and those that it can use in a trigger.

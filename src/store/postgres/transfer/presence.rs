@@ -5,7 +5,8 @@
 //! so the lock blocks nobody, even if it stays behind on a pooler's connection.
 
 /// An expression that takes the lock for the rest of the session. The keys spell `tellwire`.
-pub(crate) const MARK_SESSION: &str = "pg_try_advisory_lock_shared(1952803948, 2003399269)";
+pub(crate) const MARK_SESSION: &str =
+    "pg_catalog.pg_try_advisory_lock_shared(1952803948, 2003399269)";
 
 /// Describes another session of the database, and tells whether the session belongs to a store.
 /// Such sessions come first, and are followed by the sessions whose statements are hidden. `$1`

@@ -2,6 +2,7 @@
 
 use std::error::Error as _;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fmt, io};
@@ -19,6 +20,7 @@ use super::server::Server;
 use super::tls::{Mode, TlsFiles};
 use super::{Target, passfile};
 use crate::files::display_path;
+use crate::store::postgres::connection::cancel::{Route, SocketAddress};
 use crate::store::postgres::connection::link::{Failure, Link};
 use crate::transport::lookup::lookup_host;
 
@@ -103,7 +105,7 @@ impl Target {
         let credentials = self.with_timeout(self.read_credentials(server)).await?;
         let mut failures = Vec::new();
         for address in addresses {
-            match self.with_timeout(self.negotiate(server, address, &credentials)).await {
+            match self.with_timeout(self.log_in(server, address, &credentials)).await {
                 Ok(link) => {
                     *self.settings.last_connected.lock() =
                         Some(LastConnected { server: index, address });
@@ -169,24 +171,56 @@ impl Target {
         spawn_blocking(read).await.map_err(transient)
     }
 
-    /// Connects to one address, with or without TLS according to `sslmode`.
-    async fn negotiate(
+    /// Opens a session whose search path not every role can write to.
+    ///
+    /// An open path is replaced through the options of a second login. Behind a pooler, `SET` would
+    /// change the path for other clients, and would not last.
+    async fn log_in(
         &self,
         server: &Server,
         address: Address,
         credentials: &Credentials,
     ) -> Result<Link, Failure> {
-        let mode = if address == Address::Socket { Mode::Disable } else { self.settings.tls.mode };
-        let tls =
-            self.settings.tls.client_config(&credentials.tls, &server.host).map_err(transient)?;
-        let tls = Connector { inner: MakeRustlsConnect::new(tls), is_started: Arc::default() };
         let mut config = self.config_for(server, address, credentials);
+        let link = self.negotiate(server, address, config.clone(), credentials).await?;
+        if !link.has_open_path() {
+            return Ok(link);
+        }
+        drop(link);
+        let options = config.get_options().unwrap_or_default();
+        config.options(format!("{options} -c search_path=pg_catalog,pg_temp"));
+        let reason = match self.negotiate(server, address, config, credentials).await {
+            Ok(link) if !link.has_open_path() => return Ok(link),
+            Ok(_) => "the option was ignored".to_owned(),
+            Err(failure) => failure.reason(),
+        };
+        let user = self.user();
+        Err(transient(format!(
+            "every role may create functions on the `search_path`, which would run as user \
+             `{user}`, and a login with another path has failed ({reason}); behind a pooler, run \
+             `ALTER ROLE {user} SET search_path = pg_catalog` and reconnect the pooler, or \
+             `REVOKE CREATE ON SCHEMA public FROM PUBLIC`"
+        )))
+    }
+
+    /// Connects to one address, with or without TLS according to `sslmode`.
+    async fn negotiate(
+        &self,
+        server: &Server,
+        address: Address,
+        mut config: Config,
+        credentials: &Credentials,
+    ) -> Result<Link, Failure> {
+        let mode = self.settings.tls.mode_for(server);
+        let tls = self.settings.tls.client_config(&credentials.tls, server).map_err(transient)?;
+        let route = address.route(server, MakeRustlsConnect::new(tls));
+        let tls = Connector { inner: route.tls.clone(), is_started: Arc::default() };
         config.ssl_mode(match mode {
             Mode::Disable | Mode::Allow => SslMode::Disable,
             Mode::Prefer => SslMode::Prefer,
             Mode::Require | Mode::VerifyCa | Mode::VerifyFull => SslMode::Require,
         });
-        let error = match Link::open(&config, tls.clone()).await {
+        let error = match Link::open(&config, tls.clone(), route.clone()).await {
             Ok(link) => return link.start_session(self).await,
             Err(error) => error,
         };
@@ -197,7 +231,7 @@ impl Target {
             Mode::Prefer if is_started => config.ssl_mode(SslMode::Disable),
             _ => return Err(first),
         };
-        let second = match Link::open(&config, tls.clone()).await {
+        let second = match Link::open(&config, tls.clone(), route).await {
             Ok(link) => return link.start_session(self).await,
             Err(error) => {
                 let is_started = mode == Mode::Allow && tls.is_started.load(Ordering::Relaxed);
@@ -220,11 +254,7 @@ impl Target {
         match address {
             Address::Socket => config.host(&server.host).port(server.port),
             Address::Tcp(address) => {
-                // The host is used only for SNI here, and rustls rejects a host that is not a valid
-                // server name.
-                let is_name = ServerName::try_from(server.host.as_str()).is_ok();
-                config.host(if is_name { server.host.clone() } else { address.ip().to_string() });
-                config.hostaddr(address.ip()).port(address.port())
+                config.host(tls_host(server, address)).hostaddr(address.ip()).port(address.port())
             }
         };
         config
@@ -259,6 +289,27 @@ impl Target {
             (failure, _) => failure,
         }
     }
+}
+
+impl Address {
+    fn route(self, server: &Server, tls: MakeRustlsConnect) -> Route {
+        match self {
+            Self::Tcp(address) => {
+                Route { socket: SocketAddress::Tcp(address), host: tls_host(server, address), tls }
+            }
+            Self::Socket => {
+                let path = Path::new(&server.host).join(format!(".s.PGSQL.{}", server.port));
+                Route { socket: SocketAddress::Unix(path), host: String::new(), tls }
+            }
+        }
+    }
+}
+
+/// Returns the host for rustls, which uses the host only for SNI here, and rejects a host that is
+/// not a valid server name.
+fn tls_host(server: &Server, address: SocketAddr) -> String {
+    let is_name = ServerName::try_from(server.host.as_str()).is_ok();
+    if is_name { server.host.clone() } else { address.ip().to_string() }
 }
 
 /// Merges the failures of several attempts. The result is transient if any failure is transient.

@@ -2,8 +2,8 @@
 //! database.
 //!
 //! Connection strings, `PG*` variables and files have the same meaning as in libpq, with safer
-//! defaults for a long-running service: a remote server must support TLS, the server must accept
-//! writes, and connecting has a timeout.
+//! defaults for a long-running service: a remote server must have a valid certificate, the server
+//! must accept writes, and connecting has a timeout.
 
 mod connect;
 mod keywords;

@@ -10,12 +10,15 @@ fn parse(string: &str) -> Result<Target, StoreError> {
 }
 
 #[test]
-fn remote_servers_require_tls_by_default() {
+fn remote_servers_are_verified_by_default() {
     for (string, mode) in [
-        ("postgres://shop:secret@db-1,db-2/shop", Mode::Require),
+        ("postgres://shop:secret@db-1,db-2/shop", Mode::VerifyFull),
+        ("postgres://shop:secret@db-1,localhost/shop", Mode::VerifyFull),
+        ("postgres://shop:secret@localhost,db-2/shop", Mode::Require),
+        ("postgres://shop:secret@db-1/shop?sslmode=require", Mode::Require),
         ("postgres://shop:secret@db-1/shop?sslmode=disable", Mode::Disable),
-        ("postgres://shop:secret@localhost/shop?hostaddr=10.0.0.7", Mode::Require),
-        ("hostaddr=10.0.0.7 user=shop password=secret", Mode::Require),
+        ("postgres://shop:secret@localhost/shop?hostaddr=10.0.0.7", Mode::VerifyFull),
+        ("hostaddr=10.0.0.7 user=shop password=secret", Mode::VerifyFull),
         ("host=db user=shop sslmode=prefer", Mode::Prefer),
         ("host=localhost user=shop requiressl=1", Mode::Require),
         ("postgres://shop:secret@localhost/shop", Mode::Prefer),
@@ -24,7 +27,7 @@ fn remote_servers_require_tls_by_default() {
         ("postgres://shop:secret@%2Frun%2Fpostgresql/shop?sslmode=require", Mode::Disable),
     ] {
         let target = parse(string).unwrap();
-        assert_eq!(target.settings.tls.mode, mode, "{string}");
+        assert_eq!(target.settings.tls.mode_for(&target.settings.servers[0]), mode, "{string}");
         assert!(!target.name.contains("secret"), "{}", target.name);
     }
 }

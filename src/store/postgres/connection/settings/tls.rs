@@ -36,7 +36,10 @@ pub(super) enum Mode {
 
 /// The TLS options of a connection string.
 pub(super) struct TlsOptions {
-    pub(super) mode: Mode,
+    /// The mode, except for the servers that `verifies_remote` applies to.
+    mode: Mode,
+    /// Whether remote servers get [`Mode::VerifyFull`], because no option sets a mode.
+    verifies_remote: bool,
     pub(super) negotiation: SslNegotiation,
     sends_sni: bool,
     versions: Vec<&'static SupportedProtocolVersion>,
@@ -52,7 +55,8 @@ enum Roots {
     System,
     /// A file that must exist.
     Required(PathBuf),
-    /// The server's certificate is verified only if this file exists.
+    /// A file that need not exist. Without the file, `verifies_remote` uses the system's roots, and
+    /// no other certificate is verified.
     Optional(Option<PathBuf>),
 }
 
@@ -60,13 +64,18 @@ enum Roots {
 #[derive(Clone, Default)]
 pub(super) struct TlsFiles {
     trust: Option<Arc<Trust>>,
+    /// The system's roots, if remote servers must be verified and `trust` is `None`.
+    fallback: Option<Arc<Trust>>,
     identity: Option<Arc<CertifiedKey>>,
 }
 
 impl TlsOptions {
     pub(super) fn read(options: &Options, servers: &[Server]) -> Result<Self, String> {
         let is_system = options.text("sslrootcert") == Some("system");
-        let mode = mode(options, servers, is_system)?;
+        let chosen = chosen_mode(options, servers, is_system)?;
+        let verifies_remote = chosen.is_none() && !servers.iter().all(Server::is_local);
+        // libpq's default is `prefer`, which sends the password to any server that answers.
+        let mode = chosen.unwrap_or(if verifies_remote { Mode::Require } else { Mode::Prefer });
         let negotiations =
             [("postgres", SslNegotiation::Postgres), ("direct", SslNegotiation::Direct)];
         let negotiation = options.choice("sslnegotiation", &negotiations)?;
@@ -78,7 +87,9 @@ impl TlsOptions {
         }
         // libpq skips verification if the file is missing. A mistyped path must not disable
         // verification here.
-        let needs_roots = mode >= Mode::VerifyCa || options.is_explicit("sslrootcert");
+        let needs_roots = mode >= Mode::VerifyCa
+            || options.is_explicit("sslrootcert")
+            || verifies_remote && options.text("sslrootcert").is_some();
         let roots = match options.path("sslrootcert", UserFile::Tls("root.crt")) {
             _ if is_system => Roots::System,
             Some(file) if needs_roots => Roots::Required(file),
@@ -90,6 +101,7 @@ impl TlsOptions {
             options.choice("sslcertmode", &[("allow", true), ("disable", false)])?;
         Ok(Self {
             mode,
+            verifies_remote,
             negotiation,
             sends_sni: options.number::<i64>("sslsni")? != Some(0),
             versions: versions(options)?,
@@ -106,17 +118,34 @@ impl TlsOptions {
         if self.mode == Mode::Disable {
             return Ok(TlsFiles::default());
         }
-        Ok(TlsFiles { trust: self.load_trust()?, identity: self.load_identity()? })
+        let trust = self.load_trust()?;
+        // A machine without roots rejects every certificate, with an error that has the remedies.
+        let fallback = (self.verifies_remote && trust.is_none())
+            .then(|| self.trust_in(rustls_native_certs::load_native_certs().certs))
+            .transpose()?;
+        Ok(TlsFiles { trust, fallback, identity: self.load_identity()? })
+    }
+
+    pub(super) fn mode_for(&self, server: &Server) -> Mode {
+        if server.is_socket() {
+            Mode::Disable
+        } else if self.is_verified_by_default(server) {
+            Mode::VerifyFull
+        } else {
+            self.mode
+        }
     }
 
     pub(super) fn client_config(
         &self,
         files: &TlsFiles,
-        host: &str,
+        server: &Server,
     ) -> Result<ClientConfig, rustls::Error> {
+        let is_default = self.is_verified_by_default(server);
         let verifier = Verifier {
-            trust: files.trust.clone(),
-            host: (self.mode == Mode::VerifyFull).then(|| host.to_owned()),
+            trust: files.trust.clone().or_else(|| files.fallback.clone().filter(|_| is_default)),
+            host: (self.mode_for(server) == Mode::VerifyFull).then(|| server.host.clone()),
+            is_default,
             algorithms: self.provider.signature_verification_algorithms,
         };
         let builder = ClientConfig::builder_with_provider(Arc::clone(&self.provider))
@@ -134,6 +163,10 @@ impl TlsOptions {
         Ok(config)
     }
 
+    fn is_verified_by_default(&self, server: &Server) -> bool {
+        self.verifies_remote && !server.is_local()
+    }
+
     fn load_trust(&self) -> Result<Option<Arc<Trust>>, String> {
         let certificates = match &self.roots {
             Roots::System => rustls_native_certs::load_native_certs().certs,
@@ -141,11 +174,17 @@ impl TlsOptions {
             Roots::Optional(Some(file)) if file.exists() => read_pem("sslrootcert", file)?,
             Roots::Optional(_) => return Ok(None),
         };
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(certificates);
-        if roots.is_empty() {
+        let trust = self.trust_in(certificates)?;
+        if trust.roots.is_empty() {
             return Err("`sslrootcert` provides no usable certificate".to_owned());
         }
+        Ok(Some(trust))
+    }
+
+    /// Combines CA certificates with the revocation lists.
+    fn trust_in(&self, certificates: Vec<CertificateDer<'_>>) -> Result<Arc<Trust>, String> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(certificates);
         let mut revocations = Vec::new();
         if let Some(file) = self.revocations.as_ref().filter(|file| file.exists()) {
             for der in read_pem::<CertificateRevocationListDer<'_>>("sslcrl", file)? {
@@ -154,7 +193,7 @@ impl TlsOptions {
                 revocations.push(CertRevocationList::from(list));
             }
         }
-        Ok(Some(Arc::new(Trust { roots, revocations })))
+        Ok(Arc::new(Trust { roots, revocations }))
     }
 
     fn load_identity(&self) -> Result<Option<Arc<CertifiedKey>>, String> {
@@ -182,7 +221,12 @@ impl TlsOptions {
     }
 }
 
-fn mode(options: &Options, servers: &[Server], is_system: bool) -> Result<Mode, String> {
+/// Returns the mode that the options select, if any.
+fn chosen_mode(
+    options: &Options,
+    servers: &[Server],
+    is_system: bool,
+) -> Result<Option<Mode>, String> {
     let modes = [
         ("disable", Mode::Disable),
         ("allow", Mode::Allow),
@@ -196,19 +240,16 @@ fn mode(options: &Options, servers: &[Server], is_system: bool) -> Result<Mode, 
     let mode = options.choice("sslmode", &modes)?.filter(|_| !(is_required && overrides_variable));
     match mode {
         // TLS does not apply to Unix sockets.
-        _ if servers.iter().all(Server::is_socket) => Ok(Mode::Disable),
-        Some(Mode::Disable) => Ok(Mode::Disable),
-        None | Some(Mode::VerifyFull) if is_system => Ok(Mode::VerifyFull),
+        _ if servers.iter().all(Server::is_socket) => Ok(Some(Mode::Disable)),
+        Some(Mode::Disable) => Ok(mode),
+        None | Some(Mode::VerifyFull) if is_system => Ok(Some(Mode::VerifyFull)),
         // Public CAs issue certificates to any applicant, so only a host name check authenticates
         // the server.
         Some(_) if is_system => {
             Err(options.invalid("sslmode", "`verify-full` with `sslrootcert=system`"))
         }
-        Some(mode) => Ok(mode),
-        // libpq's default is `prefer`, which sends the password in plain text to any server that
-        // declines TLS.
-        None if is_required || !servers.iter().all(Server::is_local) => Ok(Mode::Require),
-        None => Ok(Mode::Prefer),
+        Some(_) => Ok(mode),
+        None => Ok(is_required.then_some(Mode::Require)),
     }
 }
 

@@ -34,6 +34,8 @@ pub(super) struct Verifier {
     pub(super) trust: Option<Arc<Trust>>,
     /// The host that the certificate must name, with `sslmode=verify-full`.
     pub(super) host: Option<String>,
+    /// Whether the verification is a default, which the user has not asked for.
+    pub(super) is_default: bool,
     pub(super) algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -47,12 +49,9 @@ pub(super) struct Trust {
 /// The reason why a server's certificate is rejected.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Rejection {
-    #[error("the server's certificate is not signed by a CA in `sslrootcert`")]
+    #[error("the server's certificate is not signed by a trusted CA")]
     UnknownIssuer,
-    #[error(
-        "the server's certificate is not valid for the host `{0}`; `sslmode=verify-ca` skips this \
-         check"
-    )]
+    #[error("the server's certificate is not valid for the host `{0}`")]
     WrongHost(String),
     #[error("the server's certificate or its issuer has expired or is not valid yet")]
     Expired,
@@ -62,6 +61,8 @@ pub(super) enum Rejection {
     Malformed(#[from] der::Error),
     #[error("the server's certificate is invalid: {0}")]
     Invalid(webpki::Error),
+    #[error("{0}; {1}")]
+    WithRemedy(Box<Self>, &'static str),
 }
 
 /// A certificate in a form that webpki accepts.
@@ -104,6 +105,21 @@ impl Verifier {
             wrapped.iter().map(|algorithm| algorithm as _).collect();
         Ok(trust.verify(&der, intermediates, now, &algorithms)?)
     }
+
+    fn add_remedy(&self, rejection: Rejection) -> Rejection {
+        let remedy = match rejection {
+            Rejection::Revoked => return rejection,
+            _ if self.is_default => {
+                "set `sslrootcert` to the file of the database's CA and use a host that the \
+                 certificate names, or set `sslmode=require` to connect without authenticating the \
+                 server"
+            }
+            Rejection::UnknownIssuer => "`sslrootcert` must provide the database's CA",
+            Rejection::WrongHost(_) => "`sslmode=verify-ca` skips this check",
+            _ => return rejection,
+        };
+        Rejection::WithRemedy(Box::new(rejection), remedy)
+    }
 }
 
 impl ServerCertVerifier for Verifier {
@@ -115,7 +131,7 @@ impl ServerCertVerifier for Verifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        self.verify(leaf, intermediates, now)?;
+        self.verify(leaf, intermediates, now).map_err(|rejection| self.add_remedy(rejection))?;
         Ok(ServerCertVerified::assertion())
     }
 
