@@ -26,6 +26,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::time::{sleep, sleep_until, timeout, timeout_at};
+use tokio_postgres::Row;
 
 use self::batch::Batch;
 use self::layouts::WrittenLayouts;
@@ -193,7 +194,9 @@ impl Writer {
         let names = batch.journals();
         let calls = &self.backend.calls;
         let number = calls.next_number();
-        let (sql, args) = batch.take_statement(&calls.writer, number, self.queue.lock_timeout());
+        let lock_timeout = self.queue.lock_timeout(&batch);
+        let (mut sql, args) = batch.take_statement(&calls.writer, number, lock_timeout);
+        sql.push_str(AND_CALL_TIME);
         let mut backoff = BACKOFF;
         let mut may_be_committed = false;
         loop {
@@ -267,7 +270,7 @@ impl Writer {
     /// the next write that meets the lock repeats the search.
     async fn find_locked_row(&mut self, batch: &mut Batch) -> Option<SharedRow> {
         let backend = Arc::clone(&self.backend);
-        let patience = self.queue.lock_timeout();
+        let patience = self.queue.lock_timeout(batch);
         let rows = batch.shared_rows();
         let link = self.ready_connection(batch).await.ok()?;
         let search = async {
@@ -316,9 +319,9 @@ impl Writer {
             if let Some(unsaved) = &unsaved {
                 layouts::insert(&backend, &link, unsaved).await?;
             }
-            let send = async || -> Result<Option<Vec<i64>>, Failure> {
+            let send = async || -> Result<Option<(Vec<i64>, Duration)>, Failure> {
                 let rows = link.commit_within(target, limit, sql, args).await?;
-                Ok(rows.first().and_then(|row| row.try_get(0).ok().flatten()))
+                Ok(rows.first().and_then(parse_outcomes))
             };
             let mut outcomes = send().await?;
             if outcomes.is_none() {
@@ -332,17 +335,16 @@ impl Writer {
             };
             outcomes.ok_or_else(journal_missing)
         };
-        let started = Instant::now();
         let result = self.drive(batch, call).await;
-        if result.is_ok() {
-            self.queue.succeeded(started.elapsed());
+        if let Ok((_, call_time)) = &result {
+            self.queue.succeeded(*call_time);
         } else if unsaved.is_some() {
             self.layouts.doubt();
         }
         // After another failure, the next connection checks the server and its schema.
         let is_usable = matches!(result, Ok(_) | Err(Failure::Locked(_)));
         self.link = Some(link).filter(|link| is_usable && link.is_owned());
-        result
+        result.map(|(outcomes, _)| outcomes)
     }
 
     /// Returns a connection, after ensuring that the server can no longer execute an abandoned
@@ -434,6 +436,15 @@ async fn revoke_until_writable(backend: &PostgresBackend, abandoned: Option<u64>
     }
 }
 
+/// Returns the outcomes of a call and its time on the server, or `None` if the server does not know
+/// a journal or a format yet.
+fn parse_outcomes(row: &Row) -> Option<(Vec<i64>, Duration)> {
+    let outcomes = row.try_get(0).ok().flatten()?;
+    // The time is negative after a step of the server's clock.
+    let call_time = Duration::try_from_secs_f64(row.try_get(1).unwrap_or_default());
+    Some((outcomes, call_time.unwrap_or_default().min(QUERY_TIMEOUT)))
+}
+
 /// Returns the time allowed for transferring a batch.
 fn transfer_time(batch: &Batch) -> Duration {
     Duration::from_secs((batch.bytes / MIN_BYTES_PER_SECOND) as u64)
@@ -452,6 +463,8 @@ fn in_doubt(mut error: StoreError) -> StoreError {
 const REVOKE: &str = "INSERT INTO tellwire.batches (store, number, outcome, time) \
     SELECT $1, $2, '{}', now() FROM tellwire.careful_2('5s') \
     ON CONFLICT (store, number) DO UPDATE SET time = excluded.time";
+/// A second column for a call, with the seconds that the call has run on the server.
+const AND_CALL_TIME: &str = ", date_part('epoch', clock_timestamp() - statement_timestamp())";
 /// The interval between retries for which no caller waits.
 const IDLE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The lowest supported transfer rate, in bytes per second (1 Mbit/s). The timeout of a large call

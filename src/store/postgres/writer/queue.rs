@@ -25,7 +25,8 @@ pub(crate) struct WriteQueue {
     limit: usize,
     /// The obstacle of the previous batch, if that batch was a retry.
     retried: Option<Obstacle>,
-    /// A decaying maximum of the duration of successful calls.
+    /// A decaying maximum of the time that successful calls have run on the server. The time in a
+    /// pooler's queue must not count, or the lock waits of each node would prolong the others'.
     call_time: Duration,
 }
 
@@ -83,15 +84,21 @@ impl WriteQueue {
         }
     }
 
-    /// Returns how long the next call may wait for a lock. Other nodes hold a lock for about the
-    /// duration of a call, so a much longer wait means that someone else has locked the row.
-    pub(crate) fn lock_timeout(&self) -> Duration {
+    /// Returns how long the latest batch may wait for a lock. The time of a call includes the usual
+    /// waits for other nodes, so a much longer wait means that someone else has locked the row.
+    ///
+    /// A retry most likely meets its lock again, and waits only briefly. The exception is a write to
+    /// a journal, which would never get its turn while other nodes keep appending.
+    pub(crate) fn lock_timeout(&self, batch: &Batch) -> Duration {
+        if self.retried.is_some() && batch.journals().is_empty() {
+            return SEARCH_LOCK_TIMEOUT;
+        }
         let is_searching = self.limit < usize::MAX || !self.blocked.is_empty();
         let shortest = if is_searching { SEARCH_LOCK_TIMEOUT } else { MIN_LOCK_TIMEOUT };
         self.call_time.saturating_mul(8).clamp(shortest, MAX_LOCK_TIMEOUT)
     }
 
-    /// Records the duration of a successful call.
+    /// Records how long a successful call has run on the server.
     pub(crate) fn succeeded(&mut self, call_time: Duration) {
         self.call_time = call_time.max(self.call_time * 7 / 8);
         self.limit = self.limit.saturating_mul(2);
