@@ -11,6 +11,7 @@ use std::{io, thread};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::spawn_blocking;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{Backend, Outcome, Store, Write, WriteError, WriteOp};
 use crate::deterministic::is_clock_paused;
@@ -28,21 +29,34 @@ pub(super) struct WriterThread {
 
 /// A permit to occupy one blocking thread with a read.
 pub(crate) struct ReadPermit {
-    requested_at: Instant,
+    request: ReadRequest,
     _permit: OwnedSemaphorePermit,
 }
 
+/// What a blocking read knows about its caller.
+#[derive(Clone)]
+pub(super) struct ReadRequest {
+    /// The start of the read's timeout, which includes the wait for a thread.
+    #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "a file has no timeout"))]
+    pub(super) requested_at: Instant,
+    /// Cancelled when the caller stops waiting. A runtime waits for its blocking threads when it is
+    /// dropped, so a read that outlived its caller would delay the exit of the process.
+    pub(super) abandoned: CancellationToken,
+}
+
 tokio::task_local! {
-    /// The time at which the read on this thread was requested.
-    static REQUESTED_AT: Instant;
+    /// The request of the read on this thread.
+    static REQUEST: ReadRequest;
 }
 
 impl Readers {
-    /// Waits until fewer than [`MAX_THREADS`] reads are running.
-    pub(crate) async fn permit(&self) -> Option<ReadPermit> {
-        let requested_at = Instant::now();
+    /// Waits until fewer than [`MAX_THREADS`] reads are running. The caller keeps the guard for as
+    /// long as it waits for the read.
+    pub(crate) async fn permit(&self) -> Option<(ReadPermit, DropGuard)> {
+        let request = ReadRequest::new();
         let permit = Arc::clone(&self.0).acquire_owned().await.ok()?;
-        Some(ReadPermit { requested_at, _permit: permit })
+        let guard = request.abandoned.clone().drop_guard();
+        Some((ReadPermit { request, _permit: permit }, guard))
     }
 
     /// Runs `read` on a blocking thread. Returns `None` if `read` panics or the runtime shuts down.
@@ -50,8 +64,8 @@ impl Readers {
         &self,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
-        let permit = self.permit().await?;
-        // The thread holds the permit, because it continues if the caller is cancelled.
+        let (permit, _waiting) = self.permit().await?;
+        // The thread holds the permit, because it may continue if the caller is cancelled.
         let read = move || permit.run(read);
         if let Ok(runtime) = Handle::try_current() {
             return runtime.spawn_blocking(read).await.ok();
@@ -135,15 +149,20 @@ impl Store {
 impl ReadPermit {
     /// Runs `read` on the current thread, and then releases the permit.
     pub(crate) fn run<T>(self, read: impl FnOnce() -> T) -> T {
-        REQUESTED_AT.sync_scope(self.requested_at, read)
+        REQUEST.sync_scope(self.request, read)
     }
 }
 
-/// Returns the time at which the current read was requested, so that the wait for a thread counts
-/// towards the read's timeout.
-#[cfg(feature = "postgres")]
-pub(super) fn requested_at() -> Instant {
-    REQUESTED_AT.try_with(|requested_at| *requested_at).unwrap_or_else(|_| Instant::now())
+impl ReadRequest {
+    fn new() -> Self {
+        Self { requested_at: Instant::now(), abandoned: CancellationToken::new() }
+    }
+
+    /// Returns the request of the read on this thread. A read without a permit is never abandoned.
+    #[cfg(feature = "postgres")]
+    pub(super) fn current() -> Self {
+        REQUEST.try_with(Self::clone).unwrap_or_else(|_| Self::new())
+    }
 }
 
 /// Waits for a value from a thread outside the runtime. Returns `None` if the sender is dropped.

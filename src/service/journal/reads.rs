@@ -15,8 +15,8 @@ impl Store {
             self.session().delay_read().await;
             return Some(read());
         };
-        let permit = readers.permit().await?;
-        // The thread holds the permit, because it continues if the caller is cancelled.
+        let (permit, _waiting) = readers.permit().await?;
+        // The thread holds the permit, because it may continue if the caller is cancelled.
         core.tasks.run_blocking(move || permit.run(read)).await
     }
 

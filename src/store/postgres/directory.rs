@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 use tokio_postgres::Row;
 
 use super::PostgresBackend;
-use super::connection::link::Arg;
+use super::connection::link::{Arg, Failure};
+use super::leases::MAX_SILENCE;
 use super::writer::closed_error;
 use crate::store::directory::{
     Directory, Entry, Filter, KEPT_AGE, Listing, MAX_LISTED, MAX_RUNNING, RUNNING_FOR, STALE_AFTER,
@@ -25,12 +27,18 @@ impl Directory for Arc<PostgresBackend> {
             Arg::maybe_text(entry.cluster.as_deref()),
             Arg::flag(entry.is_client),
         ];
-        self.call_once(RENEW.to_owned(), args).await.map(drop)
+        let sql = format!(
+            "INSERT INTO tellwire.nodes (key, system, address, cluster, is_client, renewed) \
+             SELECT $1, $2, $3, $4, $5, clock_timestamp() FROM {LIMIT_LOCK_WAIT} \
+             ON CONFLICT (key) DO UPDATE SET system = $2, address = $3, cluster = $4, \
+             is_client = $5, renewed = excluded.renewed"
+        );
+        self.write_own_row(sql, args).await
     }
 
     async fn remove(&self, key: Vec<u8>) -> Result<(), StoreError> {
-        let sql = "DELETE FROM tellwire.nodes WHERE key = $1";
-        self.call_once(sql.to_owned(), vec![Arg::message(key)]).await.map(drop)
+        let sql = format!("DELETE FROM tellwire.nodes USING {LIMIT_LOCK_WAIT} WHERE key = $1");
+        self.write_own_row(sql, vec![Arg::message(key)]).await
     }
 
     async fn select(&self, system: &str, filter: Filter) -> Result<Vec<Entry>, StoreError> {
@@ -114,19 +122,49 @@ impl Directory for Arc<PostgresBackend> {
 }
 
 impl PostgresBackend {
-    /// Runs a query on the store's thread, without retrying.
+    /// Runs a statement that may wait for a lock, and must therefore stay off the connection of the
+    /// leases. The statement uses an idle read connection, and opens one rather than wait for reads.
+    async fn write_own_row(
+        self: &Arc<Self>,
+        sql: String,
+        args: Vec<Arg>,
+    ) -> Result<(), StoreError> {
+        let backend = Arc::clone(self);
+        self.run_once(async move {
+            // A renewal must not follow the removal, unless the renewal's connection hangs.
+            let _turn = timeout(MAX_SILENCE, backend.directory_turn.lock()).await;
+            let link = match backend.take_idle() {
+                Some(link) => link,
+                None => backend.connect().await?,
+            };
+            let result = link.rows(&backend.target, &sql, &args).await;
+            if matches!(result, Ok(_) | Err(Failure::Locked(_))) {
+                backend.keep_idle(link);
+            }
+            result.map(drop)
+        })
+        .await
+    }
+
+    /// Runs a query that waits for no row locks.
     async fn call_once(
         self: &Arc<Self>,
         sql: String,
         args: Vec<Arg>,
     ) -> Result<Vec<Row>, StoreError> {
-        let (sender, receiver) = oneshot::channel();
         let backend = Arc::clone(self);
-        self.runtime.spawn(async move {
-            let rows = backend.lease_rows(&sql, &args).await;
-            drop(sender.send(rows.map_err(|failure| backend.target.error(failure.reason()))));
-        });
-        recv_from_thread(receiver).await.unwrap_or_else(|| Err(closed_error(self)))
+        self.run_once(async move { backend.lease_rows(&sql, &args).await }).await
+    }
+
+    /// Runs a call on the store's thread, without retrying.
+    async fn run_once<T: Send + 'static>(
+        &self,
+        call: impl Future<Output = Result<T, Failure>> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let (sender, receiver) = oneshot::channel();
+        self.runtime.spawn(async move { drop(sender.send(call.await)) });
+        let result = recv_from_thread(receiver).await.ok_or_else(|| closed_error(self))?;
+        result.map_err(|failure| self.target.error(failure.reason()))
     }
 }
 
@@ -158,6 +196,6 @@ const ORDER: &str = "ORDER BY cluster IS NULL, address COLLATE \"C\", key";
 /// The seconds since a row's renewal. A time in the future, as after a step of the server's clock,
 /// must not keep the row of a dead process fresh.
 const AGE: &str = "abs(extract(epoch FROM clock_timestamp() - renewed))";
-const RENEW: &str = "INSERT INTO tellwire.nodes (key, system, address, cluster, is_client, renewed) \
-    VALUES ($1, $2, $3, $4, $5, clock_timestamp()) ON CONFLICT (key) DO UPDATE \
-    SET system = $2, address = $3, cluster = $4, is_client = $5, renewed = excluded.renewed";
+/// A source of one row that sets the statement's lock timeout. Other nodes rarely lock a process's
+/// row, and a long wait would occupy a pooler's connection.
+const LIMIT_LOCK_WAIT: &str = "set_config('lock_timeout', '100ms', true)";

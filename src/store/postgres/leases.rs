@@ -269,7 +269,7 @@ const ACQUIRE: &str = "SELECT it.place, taken.holder, taken.number FROM (SELECT 
 const RELEASE: &str = "SELECT tellwire.release_2($1, $2)";
 const CLAIM: &str = "SELECT * FROM tellwire.claim_9($1, $2, $3, $4)";
 /// The time without any answer after which a connection may be hanging.
-const MAX_SILENCE: Duration = Duration::from_secs(2);
+pub(super) const MAX_SILENCE: Duration = Duration::from_secs(2);
 const MAX_ATTEMPTS: usize = 5;
 /// The maximum lease duration in milliseconds (a thousand years), which prevents timestamp
 /// overflow.

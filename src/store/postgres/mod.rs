@@ -40,6 +40,7 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use tokio::time::{sleep, timeout_at};
 use tokio_postgres::Row;
+use tokio_util::sync::CancellationToken;
 
 use self::connection::link::{Arg, Failure};
 use self::connection::pool::{Connection, Pool};
@@ -57,7 +58,7 @@ use self::top_up::TopUpQueue;
 use self::writer::Writer;
 use self::writer::calls::Calls;
 use super::Write;
-use super::blocking::{WRITE_QUEUE_CAPACITY, WriterThread, recv_from_thread};
+use super::blocking::{ReadRequest, WRITE_QUEUE_CAPACITY, WriterThread, recv_from_thread};
 use super::collections::RowQuery;
 use super::health::Health;
 use super::identity::{Access, Identity, UNFINISHED_VERSION};
@@ -92,6 +93,8 @@ pub(super) struct PostgresBackend {
     row_reads: Queue<RowQuery>,
     sweep: SweepCursor,
     lease_queue: LeaseQueue,
+    /// Held during a write to the directory, so that those writes keep their order.
+    directory_turn: tokio::sync::Mutex<()>,
     top_ups: TopUpQueue,
     /// Limits the number of concurrent read queries to `MAX_READERS`.
     read_permits: Semaphore,
@@ -142,8 +145,8 @@ impl Store {
     ///
     /// The store differs from libpq in these ways:
     ///
-    /// - `sslmode` defaults to `require` unless every host is on this machine. To authenticate the
-    ///   server too, use `sslmode=verify-full` with `sslrootcert=FILE` or `sslrootcert=system`.
+    /// - `sslmode` defaults to `verify-full` for every host but a loopback address or a socket. The
+    ///   CA is taken from `sslrootcert`, from `~/.postgresql/root.crt`, or else from the system.
     /// - A missing `sslrootcert` file that the string names is an error whenever TLS may be used.
     /// - `connect_timeout` defaults to 5 seconds per address, and `tcp_user_timeout` to 10 seconds.
     /// - The store always selects a server that accepts writes.
@@ -308,6 +311,7 @@ impl PostgresBackend {
             row_reads: Queue::new(),
             sweep: SweepCursor::default(),
             lease_queue: LeaseQueue::default(),
+            directory_turn: tokio::sync::Mutex::default(),
             top_ups: TopUpQueue::default(),
             read_permits: Semaphore::new(MAX_READERS),
             cache: MetadataCache::default(),
@@ -322,15 +326,19 @@ impl PostgresBackend {
 
     /// Runs a query, retrying for [`OUTAGE_TIMEOUT`] while the server is unavailable.
     async fn rows(&self, sql: &str, args: Vec<Arg>) -> Result<Vec<Row>, StoreError> {
-        let rows =
-            self.rows_until(Instant::now() + OUTAGE_TIMEOUT, QUERY_TIMEOUT, sql, &args).await;
+        let deadline = Instant::now() + OUTAGE_TIMEOUT;
+        let abandoned = CancellationToken::new();
+        let rows = self.rows_until(deadline, &abandoned, QUERY_TIMEOUT, sql, &args).await;
         rows.map_err(|failure| self.target.error(failure.reason()))
     }
 
-    /// Runs a query, retrying until `deadline` while the server is unavailable.
+    /// Runs a query, retrying while the server is unavailable, until `deadline` or until the read
+    /// is `abandoned`. A running attempt always completes, because only its timeout cancels the
+    /// query on the server.
     async fn rows_until(
         &self,
         deadline: Instant,
+        abandoned: &CancellationToken,
         max_timeout: Duration,
         sql: &str,
         args: &[Arg],
@@ -338,8 +346,13 @@ impl PostgresBackend {
         let mut backoff = BACKOFF;
         let mut failure =
             Failure::Transient("timed out waiting for earlier queries to complete".to_owned());
-        while let Ok(permit) = timeout_at(deadline.into(), self.read_permits.acquire()).await {
-            let rows = self.rows_within(max_timeout, sql, args).await;
+        loop {
+            let permit = tokio::select! { biased;
+                () = abandoned.cancelled() => return Err(failure),
+                permit = timeout_at(deadline.into(), self.read_permits.acquire()) => permit,
+            };
+            let Ok(permit) = permit else { return Err(failure) };
+            let rows = self.rows_within(abandoned, max_timeout, sql, args).await;
             drop(permit);
             self.record_read(rows.as_ref().err());
             let remaining = deadline.saturating_duration_since(Instant::now());
@@ -350,13 +363,13 @@ impl PostgresBackend {
             let delay = backoff.next_jittered(&mut fastrand::Rng::new());
             sleep(delay.min(remaining)).await;
         }
-        Err(failure)
     }
 
     /// Runs a query whose result may be large. After each timeout, the query is retried with a
     /// longer timeout, up to `max_timeout`.
     async fn rows_within(
         &self,
+        abandoned: &CancellationToken,
         max_timeout: Duration,
         sql: &str,
         args: &[Arg],
@@ -365,6 +378,7 @@ impl PostgresBackend {
         loop {
             let rows = self.rows_once(limit, sql, args).await;
             if limit >= max_timeout
+                || abandoned.is_cancelled()
                 || !rows.as_ref().is_err_and(|failure| *failure == Failure::TimedOut(limit))
             {
                 return rows;
@@ -446,8 +460,7 @@ impl PostgresBackend {
         sql: &str,
         args: &[Arg],
     ) -> Result<Vec<Row>, Failure> {
-        let idle = self.idle.lock().pop().filter(|link| !link.is_closed());
-        let link = match idle {
+        let link = match self.take_idle() {
             Some(link) => link,
             None => self
                 .connect()
@@ -455,20 +468,36 @@ impl PostgresBackend {
                 .inspect_err(|failure| self.record_unavailable(failure.reason()))?,
         };
         let rows = link.rows_within(&self.target, limit, sql, args).await?;
-        if link.is_owned() {
-            self.idle.lock().push(link);
-        }
+        self.keep_idle(link);
         Ok(rows)
     }
 
-    /// Runs `work` on the store's thread and blocks until `work` completes. Must be called only on
-    /// a blocking thread.
+    fn take_idle(&self) -> Option<Connection> {
+        self.idle.lock().pop().filter(|link| !link.is_closed())
+    }
+
+    fn keep_idle(&self, link: Connection) {
+        let mut idle = self.idle.lock();
+        if link.is_owned() && idle.len() < MAX_READERS {
+            idle.push(link);
+        }
+    }
+
+    /// Runs `work` on the store's thread, and blocks until `work` completes or the current read is
+    /// abandoned. Must be called only on a blocking thread.
     fn block_on<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, StoreError>> + Send + 'static,
     ) -> Result<T, StoreError> {
         let (sender, receiver) = sync_channel(1);
-        self.runtime.spawn(async move { drop(sender.send(work.await)) });
+        let abandoned = ReadRequest::current().abandoned;
+        let work = self.runtime.spawn(work);
+        self.runtime.spawn(async move {
+            if let Some(Ok(result)) = abandoned.run_until_cancelled(work).await {
+                drop(sender.send(result));
+            }
+        });
+        // Nobody receives the error of an abandoned read.
         receiver.recv().unwrap_or_else(|_| Err(writer::closed_error(self)))
     }
 }

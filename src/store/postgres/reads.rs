@@ -9,11 +9,12 @@ use tokio_postgres::Row;
 use super::connection::link::{Arg, number};
 use super::connection::settings::QUERY_TIMEOUT;
 use super::{OUTAGE_TIMEOUT, PostgresBackend};
+use crate::store::StoreError;
 use crate::store::backend::{Backend, Capabilities, LogStorage};
+use crate::store::blocking::ReadRequest;
 use crate::store::health::Health;
 use crate::store::id_types::{IdPage, IdQuery};
 use crate::store::layouts::Layouts;
-use crate::store::{StoreError, blocking};
 
 impl PostgresBackend {
     /// Runs a query and blocks until the rows arrive. Must be called only on a blocking thread.
@@ -33,9 +34,10 @@ impl PostgresBackend {
         args: Vec<Arg>,
     ) -> Result<Vec<Row>, StoreError> {
         let backend = Arc::clone(self);
-        let deadline = blocking::requested_at() + OUTAGE_TIMEOUT;
+        let ReadRequest { requested_at, abandoned } = ReadRequest::current();
+        let deadline = requested_at + OUTAGE_TIMEOUT;
         self.block_on(async move {
-            let rows = backend.rows_until(deadline, max_timeout, sql, &args).await;
+            let rows = backend.rows_until(deadline, &abandoned, max_timeout, sql, &args).await;
             rows.map_err(|failure| backend.target.error(failure.reason()))
         })
     }

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::timeout;
 use tokio_postgres::Row;
+use tokio_util::sync::CancellationToken;
 
 use super::link::{Arg, Failure};
 use super::settings::QUERY_TIMEOUT;
@@ -115,7 +116,8 @@ async fn query<R: Request>(
 ) -> Result<Vec<R::Response>, Failure> {
     let args = R::args(&batch.iter().map(|pending| &pending.request).collect::<Vec<_>>());
     let deadline = Instant::now() + OUTAGE_TIMEOUT;
-    let mut rows = pin!(backend.rows_until(deadline, QUERY_TIMEOUT, R::SQL, &args));
+    let abandoned = CancellationToken::new();
+    let mut rows = pin!(backend.rows_until(deadline, &abandoned, QUERY_TIMEOUT, R::SQL, &args));
     loop {
         if let Ok(rows) = timeout(EXPIRY_INTERVAL, &mut rows).await {
             return rows.map(|rows| R::parse(&rows));
@@ -123,6 +125,9 @@ async fn query<R: Request>(
         let now = Instant::now();
         for pending in batch.iter_mut().chain(&mut *R::queue(backend).waiting.lock()) {
             pending.reply.take_if(|_| pending.deadline <= now);
+        }
+        if !batch.iter().any(|pending| pending.is_awaited(now)) {
+            abandoned.cancel();
         }
     }
 }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use super::super::{PostgresBackend, requests};
 use super::append;
@@ -25,7 +26,9 @@ async fn concurrent_reads_are_each_retried_until_deadline() {
     for _ in 0..20 {
         let backend = Arc::clone(&backend);
         reads.spawn(async move {
-            backend.rows_until(deadline, QUERY_TIMEOUT, "SELECT 1", &[]).await.unwrap_err();
+            let abandoned = CancellationToken::new();
+            let read = backend.rows_until(deadline, &abandoned, QUERY_TIMEOUT, "SELECT 1", &[]);
+            read.await.unwrap_err();
             Instant::now()
         });
     }
