@@ -323,11 +323,6 @@ pub(super) async fn node_report(node: &Node, explanation: Option<&Explanation>) 
             None => "not in a cluster".to_owned(),
         },
         is_ready: is_ready(node),
-        missed: explanation
-            .iter()
-            .flat_map(|found| &found.missed)
-            .map(Address::to_string)
-            .collect(),
         cluster: state.cluster().map(|id| id.to_string()),
         leader: state.leader().map(ToString::to_string),
         members: members.collect(),

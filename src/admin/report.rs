@@ -35,9 +35,6 @@ pub struct NodeReport {
     /// The pending downing decision about unreachable members, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub downing: Option<DowningReport>,
-    /// The addresses of the [missed](crate::membership::explain::Explanation::missed) nodes.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub missed: Vec<String>,
 }
 
 /// The expected outcome of downing, unless reachability changes first.

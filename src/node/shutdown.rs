@@ -37,7 +37,8 @@ pub struct ShutdownReport {
     /// error. Nor are messages to clients that had already disconnected.
     pub unflushed: u64,
     /// Whether all associations and actors ended cleanly before the deadline, and services handed
-    /// off everything that only this node held.
+    /// off everything that only this node held. The last member of a cluster must also have
+    /// released the cluster's leases.
     pub in_time: bool,
     /// Whether the node is known to have left its cluster.
     ///
@@ -79,7 +80,10 @@ impl fmt::Display for ShutdownReport {
             )?;
         }
         if !self.in_time {
-            f.write_str("; the shutdown or a handoff did not complete before the deadline")?;
+            f.write_str(
+                "; the shutdown, a handoff or the release of a lease did not complete before the \
+                 deadline",
+            )?;
         }
         if !self.has_left {
             f.write_str(
@@ -279,6 +283,7 @@ impl Shutdown {
         core.tasks.drivers.close();
         let in_time =
             timeout_at(deadline, core.tasks.drivers.wait()).await.is_ok() && actors_stopped;
+        let has_released = wait_for_lease_releases(core, deadline).await;
         core.tasks.final_writes.close();
         drop(
             timeout_at(
@@ -295,6 +300,7 @@ impl Shutdown {
             unhandled: unhandled(core) - self.unhandled_before,
             unflushed: unsent(core) - unsent_before,
             in_time: in_time
+                && has_released
                 && self.is_handed_over.load(Ordering::Relaxed)
                 && !core.directory.services().handoff_failed(),
             has_left,
@@ -303,6 +309,16 @@ impl Shutdown {
         core.observers.close();
         report
     }
+}
+
+/// Returns whether the cluster's leases were released in time, if this node had to release them.
+async fn wait_for_lease_releases(core: &Core, deadline: Instant) -> bool {
+    core.tasks.lease_releases.close();
+    let has_released = timeout_at(deadline, core.tasks.lease_releases.wait()).await.is_ok();
+    if !has_released {
+        tracing::warn!("cluster lease was not released; the next cluster waits for its expiry");
+    }
+    has_released
 }
 
 /// Returns the number of messages that stopped actors have left unhandled.

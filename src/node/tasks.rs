@@ -37,6 +37,8 @@ pub(crate) struct Tasks {
     pub(crate) drivers: TaskTracker,
     /// Tracks the final writes that are due when the node closes, such as the release of a lease.
     pub(crate) final_writes: TaskTracker,
+    /// Tracks the releases of the cluster's leases, for which a shutdown waits until its deadline.
+    pub(crate) lease_releases: TaskTracker,
     /// The tells that were buffered before the first contact with the cluster. A shutdown waits for
     /// them before anything else.
     pub(crate) first_tells: TaskTracker,
@@ -60,6 +62,7 @@ impl Tasks {
             actors: TaskTracker::new(),
             drivers: TaskTracker::new(),
             final_writes: TaskTracker::new(),
+            lease_releases: TaskTracker::new(),
             first_tells: TaskTracker::new(),
             others: TaskTracker::new(),
             decoders: Arc::new(Decoders::new()),

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use tellwire::diagnostic::Code;
 use tellwire::journal::FollowError;
 use tellwire::membership::downing::DownAll;
 use tellwire::membership::{ClusterSettings, MemberStatus, Phase};
@@ -12,8 +11,6 @@ use tellwire::testkit::{DatabaseConnection, Leases, SimulatedDatabase};
 use tellwire::transport::{InProcessNetwork, TcpTransport};
 use tellwire::{Node, NodeBuilder};
 use tokio::time::{Instant, sleep};
-
-use crate::diagnostics::{explained, has};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -175,7 +172,7 @@ async fn stray_changes_nothing_during_an_outage_or_a_restart_but_serves_in_the_e
 }
 
 #[tokio::test(start_paused = true)]
-async fn cluster_that_has_lost_its_lease_ends_although_it_misses_no_member() {
+async fn cluster_that_has_lost_its_lease_ends() {
     let site = Site::default();
     let hosts = site.cluster(2).await;
     hosts[0].time_to_serve().await;
@@ -229,11 +226,11 @@ async fn options_that_a_database_replaces_are_refused_before_it_is_opened() {
 }
 
 #[tokio::test]
-async fn plain_listener_that_replaces_the_keys_is_reported_unless_it_is_intended() {
+async fn plain_listener_that_bypasses_the_keys_is_refused_unless_it_is_intended() {
     let builder = || Node::builder("Shop").listen("127.0.0.1:0");
     let plain = || builder().transport(TcpTransport::new());
     let private = || builder().transport(InProcessNetwork::new()).listen("mem://host:1");
-    for (case, builder, is_reported) in [
+    for (case, builder, is_refused) in [
         ("plain", plain(), true),
         ("second listener", private().also_listen("tcp://127.0.0.1:0"), true),
         ("secret", plain().shared_secret("a secret that is long enough for a node"), false),
@@ -243,9 +240,12 @@ async fn plain_listener_that_replaces_the_keys_is_reported_unless_it_is_intended
     ] {
         let database = SimulatedDatabase::default();
         let connection = database.connect();
-        let node = builder.start_in(connection.store()).await.unwrap();
-        node.cluster().when_up().await.unwrap();
-        assert_eq!(has(&explained(&node).await, Code::NodeUnauthenticated), is_reported, "{case}");
+        let started = builder.start_in(connection.store()).await;
+        if is_refused {
+            assert!(matches!(started, Err(StartError::Database { .. })), "{case}");
+        } else {
+            started.unwrap().cluster().when_up().await.unwrap();
+        }
     }
 }
 

@@ -120,6 +120,25 @@ async fn newcomer_that_the_last_voter_leaves_behind_forms_the_next_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn shutdown_retries_the_release_until_its_deadline() {
+    for (outage, is_released) in [(5, true), (25, false)] {
+        let site = Site::new(1).await;
+        let [Host { node, connection, .. }] = site.cluster().await;
+        let restore = async {
+            while node.cluster().phase() == Phase::Member {
+                sleep(SECOND / 1000).await;
+            }
+            connection.cut();
+            sleep(outage * SECOND).await;
+            connection.restore();
+        };
+        let (report, ()) = tokio::join!(node.shutdown(20 * SECOND), restore);
+        assert_eq!(report.is_clean(), is_released, "{report}");
+        assert_eq!(site.start(1).await.time_to_serve().await < 2 * SECOND, is_released);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn successor_of_a_crashed_host_waits_for_one_lease() {
     for (event, downtime, limit) in [("immediate start", 0, 11.5), ("reboot", 30, 7.5)] {
         let site = Site::new(1).await;

@@ -184,8 +184,11 @@ async fn clusters_sharing_lease_backend_run_one_leased_singleton() {
             leases.give_back(name, &leases.holder(name).unwrap()).await.unwrap();
         }
         let connection = leases.clone();
-        let each =
-            move |_, builder: NodeBuilder| builder.preset(Preset::Lan).lease(connection.clone());
+        // With a roster, the cluster's own leases would already keep the clusters apart.
+        let each = move |_, builder: NodeBuilder| {
+            let builder = builder.preset(Preset::Lan).lease(connection.clone());
+            builder.setting("failover.enabled", "false").unwrap()
+        };
         let network = Network::builder(1).seeds([0]).each(each).start().await.unwrap();
         network.members().all_up(1).await;
         singletons.push(start_leased(&network.node(0).unwrap()));

@@ -104,11 +104,6 @@ pub struct Explanation {
     pub detection_time: Duration,
     /// Whether singletons and entities fail over quickly, and if not, why.
     pub failover: FailoverStatus,
-    /// The lost members, joiners and absent seeds that could form a second cluster. While there are
-    /// any, an outage of the lease backend suspends singletons and entities.
-    pub missed: Vec<Address>,
-    /// Whether this member has yet to learn which nodes were lost before it joined.
-    pub(super) has_unknown_losses: bool,
     /// The reason why the cluster would not heal after the loss of its majority, although it has a
     /// lease backend.
     pub cannot_heal: Option<String>,
@@ -369,15 +364,6 @@ impl fmt::Display for Explanation {
         }
         if self.failover != FailoverStatus::Unused {
             writeln!(f, "failover: {}", self.failover)?;
-        }
-        let dependence = "an outage of the lease backend would suspend singletons and entities";
-        if !self.missed.is_empty() && self.failover != FailoverStatus::Unused {
-            let missed = list(&self.missed);
-            let remedy = "`down` dismisses a node that is gone; also remove it from the seeds";
-            writeln!(f, "missed: {missed}; {dependence}; {remedy}")?;
-        }
-        if self.has_unknown_losses && self.failover != FailoverStatus::Unused {
-            writeln!(f, "missed: unknown until an hour after this node joined; {dependence}")?;
         }
         if let Some(reason) = &self.cannot_heal {
             writeln!(f, "healing: the cluster cannot replace a lost majority, because {reason}")?;

@@ -31,12 +31,6 @@ pub struct FailoverSettings {
     ///
     /// Default: 3.5 s. Range: 500 ms to 1 h.
     pub silence: Duration,
-    /// Whether singletons and entities also need a lease from the lease backend, so that they never
-    /// run in two clusters at once. They are then suspended during an outage of the backend. All
-    /// members must use the same value.
-    ///
-    /// Default: `false`.
-    pub exclusive: bool,
     /// With a database URL, how long a *stray* watches the cluster's lease before it takes over. A
     /// stray is a new process that has seen a running cluster, but has reached none of its members.
     /// Set this to zero if the instances of a deploy cannot reach each other.
@@ -51,7 +45,6 @@ impl Default for FailoverSettings {
             enabled: true,
             lease: Duration::from_millis(700),
             silence: Duration::from_millis(3_500),
-            exclusive: false,
             stray_wait: Duration::from_secs(60),
         }
     }

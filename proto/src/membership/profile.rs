@@ -1,7 +1,7 @@
 //! Member profile: the roles, application version and data centre that a node declares when
 //! joining.
 //!
-//! A profile never changes during an incarnation, so members can share a single copy.
+//! A profile never changes during a membership, so members can share a single copy.
 
 use std::borrow::Borrow;
 use std::collections::BTreeSet;
@@ -137,7 +137,24 @@ impl Profile {
 
     /// Adds the reserved roles that announce support for a roster.
     pub(super) fn add_failover_roles(&mut self) {
-        self.add_reserved_roles(&[FAILOVER_ROLE, SUCCESSION_ROLE, SHARED_LOSSES_ROLE]);
+        self.add_reserved_roles(&[FAILOVER_ROLE, SUCCESSION_ROLE, TIE_BREAK_ROLE]);
+    }
+
+    /// Adds the reserved role of a node that has formed its cluster without a members file.
+    pub(super) fn add_unguarded_founder_role(&mut self) {
+        self.add_reserved_roles(&[UNGUARDED_FOUNDER_ROLE]);
+    }
+
+    pub(super) fn remove_unguarded_founder_role(&mut self) {
+        self.roles.remove(UNGUARDED_FOUNDER_ROLE);
+    }
+
+    /// Returns whether the node has formed its cluster without a members file or a lease backend,
+    /// so that an earlier cluster may still be running.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_unguarded_founder(&self) -> bool {
+        self.has_role(UNGUARDED_FOUNDER_ROLE)
     }
 
     fn add_reserved_roles(&mut self, roles: &[&str]) {
@@ -159,8 +176,8 @@ impl Profile {
     /// Returns whether the node accepts `SUCCESSION` frames.
     #[doc(hidden)]
     #[must_use]
-    pub fn shares_losses(&self) -> bool {
-        self.has_role(SHARED_LOSSES_ROLE)
+    pub fn breaks_ties(&self) -> bool {
+        self.has_role(TIE_BREAK_ROLE)
     }
 
     /// Returns whether the node follows a roster, and accepts `ROSTER` frames.
@@ -264,10 +281,12 @@ const RESERVED_ROLE_PREFIX: &str = "tellwire.";
 const PROTOCOL_ROLES: [&str; 2] = ["tellwire.2", "tellwire.3"];
 /// Marks a node that follows a roster.
 const FAILOVER_ROLE: &str = "tellwire.4";
-/// Marks a node that needs the cluster's lease for its work while members are lost.
+/// Marks a node that suspends its work before another cluster can succeed its own.
 const SUCCESSION_ROLE: &str = "tellwire.5";
 /// Marks a node that accepts `SUCCESSION` frames.
-const SHARED_LOSSES_ROLE: &str = "tellwire.6";
+const TIE_BREAK_ROLE: &str = "tellwire.6";
+/// Marks a node that has formed its cluster without a members file or a lease backend.
+const UNGUARDED_FOUNDER_ROLE: &str = "tellwire.7";
 /// Marks a node configured not to merge clusters. The setting then applies to all members.
 const KEEP_APART_ROLE: &str = "tellwire.0";
 const DEFAULT_VERSION: &str = "0.0.0";
@@ -307,7 +326,8 @@ mod tests {
         profile.add_protocol_roles();
         profile.add_keep_apart_role();
         profile.add_failover_roles();
-        for number in [0, 2, 3, 4, 5, 6] {
+        profile.add_unguarded_founder_role();
+        for number in [0, 2, 3, 4, 5, 6, 7] {
             assert!(profile.has_role(&format!("tellwire.{number}")), "{number}");
         }
         assert_eq!(profile.roles().count(), MAX_USER_ROLES);

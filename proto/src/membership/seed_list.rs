@@ -15,23 +15,6 @@ pub struct SeedList {
     pub told: Vec<Address>,
 }
 
-/// A seed at which one node is expected: a configured address, or one address of a name that has
-/// several.
-#[doc(hidden)]
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ListedSeed {
-    /// The address as it is listed.
-    pub address: Address,
-    /// The other addresses that the node at `address` may advertise.
-    pub nodes: Vec<Address>,
-}
-
-impl ListedSeed {
-    pub(super) fn addresses(&self) -> impl Iterator<Item = &Address> {
-        std::iter::once(&self.address).chain(&self.nodes)
-    }
-}
-
 impl SeedList {
     /// Returns all seeds without duplicates, limited to the maximum number of seeds per node.
     ///

@@ -254,7 +254,6 @@ impl ClusterSettings {
             ("downing.strategy+is", strategy.identity()),
             ("downing.stable-after+time", stable_after),
             ("downing.unstable+is", unstable.to_owned()),
-            ("failover.exclusive+is", self.failover.exclusive.to_string()),
         ];
         let values = self.detector.shared_values();
         let label = |(name, text): (&str, String)| (label(name), label(&text));
@@ -281,7 +280,7 @@ settings_serde! {
     }
     DowningSettings { stable_after: Plain, unstable: Plain }
     FailoverSettings {
-        enabled: Plain, lease: Time, silence: Time, exclusive: Plain, stray_wait: Time,
+        enabled: Plain, lease: Time, silence: Time, stray_wait: Time,
     }
     Minimum { members: Plain, of_role: Plain }
     JoinSettings { seed_timeout: Time, ask_interval: Time, retry_after: Time, probe_interval: Time }
@@ -519,7 +518,6 @@ mod tests {
                 "downing.stable-after+time=Scaled",
                 "downing.strategy+is=KeepMajority-role-None",
                 "downing.unstable+is=DownAll",
-                "failover.exclusive+is=false",
                 "heartbeat.interval+time=1s",
                 "heartbeat.monitored+members=9",
                 "version=2",
@@ -536,7 +534,6 @@ mod tests {
                 "downing.stable-after+time=Fixed-2s",
                 "downing.strategy+is=StaticQuorum-size-1-role-Some-db",
                 "downing.unstable+is=Wait",
-                "failover.exclusive+is=false",
                 "heartbeat.interval+time=200ms",
                 "heartbeat.monitored+members=9",
                 "version=2",

@@ -1,18 +1,15 @@
-//! The messages with which members agree on possible successors of their cluster, and use the lease
-//! backend for each other. They travel in `SUCCESSION` frames.
-
-use std::time::Duration;
+//! The messages with which members use the lease backend for each other. They travel in
+//! `SUCCESSION` frames.
 
 use serde::{Deserialize, Serialize};
 
-use crate::address::Address;
 use crate::codec::{Bincode, Codec};
 
 /// A message between two members. New variants must be appended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SuccessionPdu {
-    /// A message about the nodes that the cluster misses.
-    Losses(LossPdu),
+    /// Reserved, because nodes of version 06f4296f send this variant. Its body is not decoded.
+    Losses,
     /// Asks the receiver to request a tie-break lease, because the sender lacks the backend.
     BreakTie {
         /// The number of the request.
@@ -31,26 +28,6 @@ pub enum SuccessionPdu {
     },
 }
 
-/// A message about the nodes that a cluster misses.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum LossPdu {
-    /// A new member asks for the losses from before its admission.
-    Request,
-    /// The losses that the sender knows.
-    Report {
-        /// Each missed address, with the time for which it still counts.
-        listed: Vec<(Address, Duration)>,
-        /// The time for which further losses still count, whose addresses are not listed.
-        unlisted: Duration,
-        /// Whether the sender knows the losses from before its own admission.
-        is_complete: bool,
-    },
-    /// An operator has declared that no process runs at this address.
-    Dismiss(Address),
-    /// The seeds that have left gracefully or were dismissed, in answer to `Request`.
-    Excused(Vec<Address>),
-}
-
 impl SuccessionPdu {
     /// Returns the encoded message.
     #[must_use]
@@ -66,8 +43,8 @@ impl SuccessionPdu {
     }
 }
 
-/// The maximum size of a message, which suffices for a full report with the longest addresses.
-pub const MAX_BYTES: usize = 128 * 1024;
+/// The maximum size of a message, which suffices for the longest name and holder.
+pub const MAX_BYTES: usize = 1024;
 
 #[cfg(test)]
 mod tests {
@@ -75,16 +52,8 @@ mod tests {
 
     #[test]
     fn encoding_is_stable() {
-        let report = LossPdu::Report {
-            listed: Vec::new(),
-            unlisted: Duration::from_secs(9),
-            is_complete: true,
-        };
         let tie = SuccessionPdu::BreakTie { request: 7, name: "n".into(), holder: "h".into() };
-        let cases: [(_, &[u8]); 5] = [
-            (SuccessionPdu::Losses(LossPdu::Request), &[0, 0]),
-            (SuccessionPdu::Losses(report), &[0, 1, 0, 9, 0, 1]),
-            (SuccessionPdu::Losses(LossPdu::Excused(Vec::new())), &[0, 3, 0]),
+        let cases: [(_, &[u8]); 2] = [
             (tie, &[1, 7, 1, b'n', 1, b'h']),
             (SuccessionPdu::TieResult { request: 7, is_won: Some(true) }, &[2, 7, 1, 1]),
         ];

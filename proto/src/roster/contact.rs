@@ -25,8 +25,6 @@ pub(super) struct Contact {
     pub(super) status: Option<Echo>,
     /// The member's latest clock reading, and the time at which the reading arrived.
     pub(super) reading: Option<(u64, Instant)>,
-    /// The time at which the latest pulse that the member has answered was sent.
-    pub(super) answered_pulse_at: Option<Instant>,
     /// The number of pulses since the member last answered.
     unanswered: u32,
     /// The time since the member last answered.
@@ -48,7 +46,6 @@ impl Contact {
             node,
             status: None,
             reading: None,
-            answered_pulse_at: None,
             unanswered: 0,
             silent_for: Duration::ZERO,
             is_awaited: false,
@@ -66,8 +63,7 @@ impl Contact {
         self.absent_for = self.absent_for.saturating_add(period);
     }
 
-    pub(super) fn record_answer(&mut self, sent_at: Option<Instant>) {
-        self.answered_pulse_at = self.answered_pulse_at.max(sent_at);
+    pub(super) fn record_answer(&mut self) {
         self.unanswered = 0;
         self.silent_for = Duration::ZERO;
         self.is_awaited = false;

@@ -15,10 +15,9 @@ pub struct Config {
     pub lease: Duration,
     /// How long a seat may neither answer nor accept a connection before it is evicted.
     pub silence: Duration,
-    /// Whether an external lease, instead of the oldest seat, decides between two halves.
-    pub has_tie_lease: bool,
-    /// Whether work runs only while the roster holds an external lease, the *anchor*.
-    pub is_exclusive: bool,
+    /// Whether the cluster has a lease backend. Work then runs only while the roster holds a lease
+    /// there, the *anchor*, and the backend instead of the oldest seat decides between two halves.
+    pub has_backend: bool,
 }
 
 /// This node's view of the cluster, according to gossip.
@@ -46,16 +45,6 @@ pub struct Member {
     pub vote: Option<u32>,
     /// Whether the member is `Leaving` or `Exiting`.
     pub is_leaving: bool,
-}
-
-/// What this node knows about its cluster's lease in the backend. Once that lease has expired, a
-/// node that has lost touch with the cluster may form another cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ClusterLease {
-    /// The time until which this node relies on the lease.
-    pub until: Instant,
-    /// Whether the cluster misses a member, and so cannot run without the lease.
-    pub is_needed: bool,
 }
 
 /// An action for the driver.

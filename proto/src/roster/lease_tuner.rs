@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::interface::Config;
 use super::pdu::Echo;
-use super::value::{MAX_LEASE_GROWTH, Roster, SUCCESSION_DELAY};
+use super::value::{MAX_LEASE_GROWTH, MAX_LEASE_WITH_BACKEND, Roster};
 use crate::address::Uid;
 
 /// Chooses the duration of the lease from the round trips between a relay and the seats.
@@ -45,7 +45,7 @@ impl LeaseTuner {
     }
 
     /// Returns the time at which a recent round was sent.
-    pub(super) fn sent_at(&self, round: u64) -> Option<Instant> {
+    fn sent_at(&self, round: u64) -> Option<Instant> {
         self.rounds.iter().rev().find(|(number, _)| *number == round).map(|(_, sent_at)| *sent_at)
     }
 
@@ -92,8 +92,8 @@ impl LeaseTuner {
             self.fast_round_trip * ROUND_TRIPS_PER_LEASE
         } else {
             // With a lease backend, no grant outlasts the time in which a successor could form.
-            let longest = if config.has_tie_lease {
-                SUCCESSION_DELAY
+            let longest = if config.has_backend {
+                MAX_LEASE_WITH_BACKEND
             } else {
                 (config.lease * MAX_LEASE_GROWTH).max(LONGEST_GROWN_LEASE)
             };

@@ -48,7 +48,7 @@ mod relay;
 mod value;
 
 pub use self::interface::{
-    ClusterLease, Config, End, Member, Members, Output, ProbeResult, Refused, Standing, TieRequest,
+    Config, End, Member, Members, Output, ProbeResult, Refused, Standing, TieRequest,
 };
 pub use self::machine::{ANCHOR_TTL, Failover, WATCHED_ANCHOR_RELIED_ON};
 pub use self::value::{Cause, Change, Mode, Roster, Seat, Terms};

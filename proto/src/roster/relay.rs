@@ -7,7 +7,7 @@ use super::contact::Contact;
 use super::interface::Members;
 use super::lease_tuner::LeaseTuner;
 use super::pdu::Grant;
-use super::value::{Roster, Seat};
+use super::value::Roster;
 use crate::address::Uid;
 
 /// A seat that obtains leases from a quorum, and passes them on.
@@ -105,19 +105,13 @@ impl Relay {
         self.confirmed_until
     }
 
-    /// Returns the latest time since which every seat has answered a pulse.
-    pub(super) fn all_answered_at(&self, roster: &Roster) -> Option<Instant> {
-        let answered_at = |seat: &Seat| self.contacts.get(&seat.node.uid())?.answered_pulse_at;
-        roster.seats().iter().map(answered_at).min().flatten()
-    }
-
     /// Forgets all times, because the clock has stood still for an unknown duration.
     pub(super) fn forget_leases(&mut self, now: Instant) {
         self.rounds.clear();
         (self.confirmed_at, self.confirmed_until) = (None, None);
         self.tuner = LeaseTuner::new(now);
         for contact in self.contacts.values_mut() {
-            (contact.reading, contact.answered_pulse_at) = (None, None);
+            contact.reading = None;
         }
     }
 

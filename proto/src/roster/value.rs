@@ -56,7 +56,7 @@ pub struct Terms {
     pub token_floor: u64,
     /// The lowest fencing token that must not be used yet.
     pub token_limit: u64,
-    /// In exclusive mode, the fencing token with which this roster holds the external lease.
+    /// The fencing token with which this roster holds its lease in the backend.
     pub anchor: Option<u64>,
 }
 
@@ -94,7 +94,7 @@ pub enum Cause {
     Refusing,
     /// The member has not answered for too long.
     Silent,
-    /// Another cluster has held the external lease of exclusive mode.
+    /// Another cluster has held the roster's lease in the backend.
     Superseded,
 }
 
@@ -232,12 +232,12 @@ impl fmt::Display for Cause {
             Self::Down => "it was downed",
             Self::Refusing => "its connections have ended, and its address refuses new connections",
             Self::Silent => "it has not answered for too long",
-            Self::Superseded => "another cluster has held the lease of `failover.exclusive`",
+            Self::Superseded => "another cluster has held the roster's lease in the backend",
         })
     }
 }
 
 /// The factor by which a long configured lease can grow on a slow network.
 pub(super) const MAX_LEASE_GROWTH: u32 = 8;
-/// Less than the time that a member needs, after its last answer, to form another cluster.
-pub(super) const SUCCESSION_DELAY: Duration = Duration::from_secs(10);
+/// The longest time for which a relay relies on a lease of the backend.
+pub(super) const MAX_LEASE_WITH_BACKEND: Duration = Duration::from_secs(10);

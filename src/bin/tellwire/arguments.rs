@@ -51,14 +51,9 @@ pub(crate) struct ConnectOptions {
     /// The system to connect to, if several use the database
     #[arg(long, global = true, env = "TELLWIRE_SYSTEM", value_name = "NAME")]
     pub(crate) system: Option<String>,
-    /// File containing the cluster's shared secret
-    #[arg(
-        long,
-        global = true,
-        env = "TELLWIRE_SECRET_FILE",
-        hide_env_values = true,
-        value_name = "FILE"
-    )]
+    /// File containing the secret that the node must have. Without this option, the command offers
+    /// the secret in TELLWIRE_SECRET_FILE, or else the secret of its user
+    #[arg(long, global = true, value_name = "FILE")]
     pub(crate) secret_file: Option<PathBuf>,
     /// Certificate of the authority that signs the nodes' certificates, for tls://
     #[arg(long, global = true, env = "TELLWIRE_CA", hide_env_values = true, value_name = "FILE")]
@@ -267,7 +262,7 @@ pub(crate) enum Command {
     },
     /// Down a member that is permanently gone; downing a running member can cause a split brain
     Down {
-        /// The member to down, or a node that `explain` lists as missed
+        /// The member to down
         member: String,
     },
     /// Measure the round-trip time to a node

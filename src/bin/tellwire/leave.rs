@@ -105,7 +105,7 @@ fn blocking_reason(name: &str, report: &NodeReport) -> Option<String> {
     })
 }
 
-/// Downs a member or dismisses a missed node, and prints warnings about the consequences.
+/// Downs a member, and prints warnings about the consequences.
 pub(crate) async fn down(
     connection: &Connection,
     member: &str,
@@ -113,8 +113,7 @@ pub(crate) async fn down(
 ) -> Result<(), CliError> {
     let admin = &connection.admin;
     let report = admin.node().await?;
-    let missed = || report.missed.iter().find(|node| matches_node(member, node))?.parse().ok();
-    let address = find_member(member, &report.members).or_else(missed);
+    let address = find_member(member, &report.members);
     let address = address.ok_or_else(|| not_a_member(member, &report))?;
     let warnings = admin.down(&address).await?;
     if as_json {

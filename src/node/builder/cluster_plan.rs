@@ -8,7 +8,7 @@ use crate::lease::Lease;
 use crate::logging::print_without_subscriber;
 use crate::membership::downing::{ByLease, DowningStrategy, KeepMajority};
 use crate::membership::gossip::RemovalTime;
-use crate::membership::machine::{MAX_SEEDS, Membership, Setup};
+use crate::membership::machine::{FormationRule, MAX_SEEDS, Membership, Setup};
 use crate::membership::profile::{Label, Profile, ProfileError};
 use crate::membership::settings::ClusterSettings;
 use crate::node::StartError;
@@ -21,10 +21,13 @@ use crate::node::cluster::members_file::{MembersFile, MembersRecord};
 use crate::node::cluster::seeds::{SeedError, SeedRules, add_seed};
 use crate::node::cluster::seeds_file::SeedsFile;
 use crate::node::cluster::seeds_source::SeedsSource;
+#[cfg(feature = "testkit")]
+use crate::node::cluster::simulated_file::SimulatedFile;
 use crate::node::mailbox::sink::GossipSink;
 use crate::roster;
 use crate::seeds::Seeds;
 use crate::settings::Settings;
+use crate::transport::{Privacy, is_loopback};
 
 /// The builder's cluster options. String values are validated when the node starts.
 #[derive(Default)]
@@ -33,6 +36,11 @@ pub(crate) struct ClusterPlan {
     pub(crate) seeds_file: Option<PathBuf>,
     pub(crate) seeds_from: Option<Arc<dyn Seeds>>,
     pub(crate) members_file: Option<PathBuf>,
+    /// The members file of a simulated host, unless the node has its own file or a lease backend.
+    #[cfg(feature = "testkit")]
+    pub(crate) simulated_file: Option<SimulatedFile>,
+    /// Derived from the advertised address at startup, unless the node is simulated.
+    pub(crate) reach: Option<Reach>,
     pub(crate) without_seeds: WithoutSeeds,
     /// The warning about builder calls that contradict each other, which is logged at startup.
     pub(crate) seed_conflict: Option<&'static str>,
@@ -65,6 +73,27 @@ pub(crate) enum WithoutSeeds {
     StandsAlone,
     /// The node is its own seed.
     FormsCluster,
+}
+
+/// Where the other members of a node's cluster can be.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reach {
+    OneMachine {
+        /// Whether an earlier process may have had the node's address.
+        has_fixed_address: bool,
+    },
+    SeveralMachines,
+}
+
+impl Reach {
+    /// Returns the reach of a node that advertises `address`, whose transport has this `privacy`.
+    pub(super) fn of(address: &Address, privacy: Option<Privacy>, has_fixed_port: bool) -> Self {
+        if privacy != Some(Privacy::Local) && !is_loopback(address.host()) {
+            return Self::SeveralMachines;
+        }
+        // An in-process network ends with its process.
+        Self::OneMachine { has_fixed_address: has_fixed_port && address.scheme() != "mem" }
+    }
 }
 
 /// The parts of a node's membership, before their tasks start.
@@ -144,6 +173,7 @@ impl ClusterPlan {
             self.seeds_from.clone().map(|seeds| SeedsSource { seeds, rules: rules.clone() });
         let seeds = known.seeds()?;
         let join = self.settings.join.clone();
+        let formation_rule = self.formation_rule();
         let profile = self.profile()?;
         let may_get_seeds = source.is_some() || known.file.is_some();
         let expects_others = may_get_seeds
@@ -157,13 +187,9 @@ impl ClusterPlan {
         let failover = roster::Config {
             lease: self.settings.failover.lease,
             silence: self.settings.eviction_silence(),
-            has_tie_lease: self.lease.is_some(),
-            is_exclusive: self.settings.failover.exclusive,
+            has_backend: self.lease.is_some(),
         };
         let allows_roster = self.settings.failover.enabled && strategy.keeps_majority();
-        if failover.is_exclusive && !(allows_roster && failover.has_tie_lease) {
-            return Err(StartError::Exclusive);
-        }
         let mut machine = Membership::new(Setup {
             own: local.clone(),
             profile: profile.clone(),
@@ -184,6 +210,7 @@ impl ClusterPlan {
         if self.forms_by_lease_alone {
             machine.form_by_lease_alone();
         }
+        machine.set_formation_rule(formation_rule);
         if self.advertises {
             machine.ask_first();
         }
@@ -240,6 +267,30 @@ impl ClusterPlan {
         Ok(has_seeds.then_some(ClientSeeds { given, file, source }))
     }
 
+    /// Returns the members file of a simulated host, if the node needs that file.
+    #[cfg(feature = "testkit")]
+    pub(super) fn simulated_file(&self) -> Option<&SimulatedFile> {
+        let is_needed = self.members_file.is_none() && self.lease.is_none() && self.sink.is_none();
+        self.simulated_file.as_ref().filter(|_| is_needed)
+    }
+
+    fn formation_rule(&self) -> FormationRule {
+        let has_file = self.members_file.is_some();
+        #[cfg(feature = "testkit")]
+        let has_file = has_file || self.simulated_file().is_some();
+        match self.reach {
+            // A node with a sink forms no cluster.
+            _ if self.lease.is_some() || self.sink.is_some() => FormationRule::Timeout,
+            Some(Reach::OneMachine { has_fixed_address }) => FormationRule::OneMachine {
+                has_fixed_address: has_fixed_address
+                    && self.without_seeds != WithoutSeeds::FormsCluster,
+            },
+            _ if has_file => FormationRule::MembersFile,
+            _ if self.without_seeds == WithoutSeeds::FormsCluster => FormationRule::SingleNode,
+            _ => FormationRule::Unguarded,
+        }
+    }
+
     /// Reads the seeds and the members file. Seeds are an error if a sink replaces the membership.
     fn known_nodes(&self, rules: &SeedRules) -> Result<KnownNodes, StartError> {
         let given = match self.without_seeds {
@@ -255,6 +306,8 @@ impl ClusterPlan {
         let members_file =
             self.members_file.clone().map(|path| MembersFile { path, rules: rules.clone() });
         let remembered = members_file.as_ref().and_then(MembersFile::open);
+        #[cfg(feature = "testkit")]
+        let remembered = remembered.or_else(|| self.simulated_file()?.read());
         Ok(KnownNodes { given, file, file_seeds, remembered, members_file })
     }
 

@@ -27,14 +27,11 @@ impl NodeBuilder {
         !self.listen_plan.transports.is_empty()
     }
 
-    /// Adds the transport that admits peers. Plain TCP would bypass it, and so needs an explicit
-    /// `allow_plaintext`, even on this machine.
+    /// Adds the transport that admits peers.
     #[cfg(feature = "postgres")]
     pub(crate) fn only_through(self, tls: crate::transport::Tls) -> Self {
-        let is_allowed = self.listen_plan.plaintext == PlaintextPolicy::Anywhere;
         let tls = tls.tcp_settings(self.listen_plan.tcp_settings.clone());
-        let builder = self.transport(tls);
-        if is_allowed { builder } else { builder.encrypted_only() }
+        self.transport(tls)
     }
 
     /// Returns whether plaintext links are either authenticated by a secret or explicitly allowed.
@@ -108,7 +105,6 @@ impl NodeBuilder {
         if self.is_client() {
             return Ok(self);
         }
-        self.cluster.settings.failover.exclusive = true;
         self.cluster.forms_by_lease_alone = true;
         Ok(self.complete_endpoints(local_ips)?.lease(lease))
     }

@@ -53,9 +53,12 @@ pub enum StartError {
         /// The unencrypted endpoint.
         endpoint: Endpoint,
     },
-    /// The transport is unencrypted, and the node is
-    /// [`encrypted_only`](crate::node::NodeBuilder::encrypted_only).
-    #[error("{endpoint} is not encrypted, and this node is `encrypted_only` or has a database URL")]
+    /// The endpoint is unencrypted, although the node has an encrypted transport or a database URL.
+    /// Choose the encrypted scheme, or accept the risk with `allow_plaintext`.
+    #[error(
+        "{endpoint} is not encrypted, and this node has an encrypted transport or a database URL: \
+         use the encrypted scheme, or call `allow_plaintext` if this is intended"
+    )]
     Unencrypted {
         /// The unencrypted endpoint.
         endpoint: Endpoint,
@@ -63,7 +66,8 @@ pub enum StartError {
     /// A setting is out of range. This is a configuration error.
     #[error(transparent)]
     Settings(#[from] SettingsError),
-    /// The shared secret is invalid, for example too short. This is a configuration error.
+    /// The shared secret is invalid, for example too short, or the file with the user's secret is
+    /// invalid or open to all users. This is a configuration error.
     #[error("invalid shared secret: {why}")]
     Secret {
         /// The reason why the secret is invalid.
@@ -123,13 +127,6 @@ pub enum StartError {
     /// The node was started outside a tokio runtime.
     #[error("a node must be started inside a tokio runtime")]
     NoRuntime,
-    /// `failover.exclusive` is set, but another setting that it depends on is not. This is a
-    /// configuration error.
-    #[error(
-        "`failover.exclusive` needs a lease backend (`NodeBuilder::lease`), `failover.enabled`, and \
-         the downing strategy `KeepMajority`"
-    )]
-    Exclusive,
     /// `wrap_sink` was called twice, or together with `sink`.
     #[error("a node has one custom sink: nest the sinks in a single call of `wrap_sink`")]
     SeveralSinks,

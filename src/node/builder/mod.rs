@@ -193,9 +193,8 @@ impl NodeBuilder {
     /// The node still has a single address. A peer that dials the additional endpoint is told the
     /// node's address, so the endpoint also works as a seed.
     ///
-    /// Plain TCP requires no certificate. With a `tcp://` endpoint, every user of this machine gets
-    /// the rights that the manual describes for nodes on `tcp://`, regardless of the credentials
-    /// that other peers need.
+    /// Plain TCP requires no certificate. A `tcp://` endpoint on the loopback interface admits the
+    /// processes of the same user, or the holders of the node's shared secret.
     pub fn also_listen(mut self, endpoint: impl ToString) -> Self {
         self.listen_plan.additional.push(endpoint.to_string());
         self
@@ -361,20 +360,14 @@ impl NodeBuilder {
     /// Allows unencrypted links to and from other machines. Anyone on the network can then read and
     /// forge messages.
     ///
-    /// By default, an unencrypted transport may listen only on the loopback interface, and a node
-    /// that has an encrypted transport does not dial other machines without encryption.
+    /// By default, an unencrypted transport listens only on the loopback interface, where it admits
+    /// only processes of the same user. With this option, a node without a
+    /// [shared secret](Self::shared_secret) admits anyone who reaches its port.
+    ///
+    /// A node that has an encrypted transport needs this option to dial without encryption or to
+    /// have an unencrypted address, even on this machine.
     pub fn allow_plaintext(mut self) -> Self {
         self.listen_plan.plaintext = PlaintextPolicy::Anywhere;
-        self
-    }
-
-    /// Forbids unencrypted listening and dialling, even on this machine. By default, a node accepts
-    /// plain TCP from local peers, and admits local nodes that listen on plain TCP to its cluster.
-    ///
-    /// Links between processes of the same user, such as [Unix sockets](crate::transport), count as
-    /// encrypted. All members should use the same option.
-    pub fn encrypted_only(mut self) -> Self {
-        self.listen_plan.plaintext = PlaintextPolicy::Nowhere;
         self
     }
 
@@ -395,6 +388,10 @@ impl NodeBuilder {
     ///
     /// The secret provides no encryption. An attacker who can intercept an unencrypted link can
     /// still read the traffic and hijack the link.
+    ///
+    /// Without a shared secret, a plaintext listener on the loopback interface requires the secret
+    /// of its user. The node creates that secret in `~/.tellwire-secret`, or in the file that
+    /// `TELLWIRE_SECRET_FILE` names.
     ///
     /// See [`SharedSecret`] for how to rotate the secret in a running cluster.
     pub fn shared_secret(mut self, secret: impl Into<SharedSecret>) -> Self {
@@ -453,10 +450,14 @@ impl NodeBuilder {
     /// Records the cluster's members in a file, for the node's next start. Two nodes must not share
     /// a file.
     ///
+    /// A node that advertises an address beyond loopback needs this file or a
+    /// [lease backend](Self::lease) in order to host singletons and entities.
+    ///
     /// A node that finds the file contacts the listed members first, and does not form a cluster
     /// without more than half of them, however long they stay silent. A first seed that starts
-    /// during a partition therefore waits for its cluster. A node without the file starts normally,
-    /// so delete the file if the other members are permanently gone.
+    /// during a partition therefore waits for its cluster. A first seed whose file has no record
+    /// yet waits for an answer from every other seed. [`Cluster::join`](crate::node::Cluster::join)
+    /// overrides both waits.
     ///
     /// A node whose address has changed uses its seeds instead, if it has any.
     pub fn members_file(mut self, path: impl Into<PathBuf>) -> Self {
@@ -467,7 +468,8 @@ impl NodeBuilder {
     /// Makes the node form a cluster by itself, as if its own address were its only seed.
     ///
     /// Entities and singletons run only in a cluster, so a single process or a test needs this
-    /// method. Other nodes can still join through this node.
+    /// method. Other nodes can join through this node only if it advertises a loopback address, or
+    /// has a [members file](Self::members_file) or a [lease backend](Self::lease).
     ///
     /// If seeds are set too, the later call takes precedence, and the node logs a warning. Seeds
     /// from a later [`from_env`](Self::from_env) take precedence without a warning, so that one
@@ -530,8 +532,8 @@ impl NodeBuilder {
     /// lease, the half with the oldest member survives, so in a two-node cluster a crash of the
     /// older node also downs the other node.
     ///
-    /// Uneven splits and a running cluster do not depend on the backend. However, no new cluster is
-    /// formed without an answer from the backend, so that a system has only a single cluster.
+    /// Only the cluster that holds the backend's leases runs singletons and entities, so an outage
+    /// of the backend suspends them within 10 s. No new cluster is formed during an outage either.
     /// [Singletons](crate::service::singleton::SingletonBuilder::leased) can use leases too.
     ///
     /// The backend is tested once at startup. Startup fails if the backend refuses the request or

@@ -2,8 +2,8 @@
 //!
 //! If a lease is configured, a node forms a cluster only after acquiring the lease. Two first seeds
 //! that are partitioned from each other therefore do not form two clusters. All members renew the
-//! lease, because any member may lose access to the lease backend. A running cluster depends on the
-//! backend only while it misses members, which form the next cluster if the lease expires.
+//! lease, because any member may lose access to the lease backend. Other nodes form the next
+//! cluster if the lease expires, so singletons and entities are suspended before then.
 //! With a database URL, `database_leases` has the lease instead.
 //!
 //! This module also detects address conflicts. A node that was given the first seed's address, for
@@ -25,9 +25,10 @@ use crate::membership::cluster_id::ClusterId;
 use crate::membership::machine::{Membership, Phase};
 use crate::node::clock::now;
 use crate::node::cluster::directory_status::DirectoryStatus;
+use crate::node::cluster::failover::FailoverDriver;
+use crate::node::cluster::release::release;
 use crate::node::core::Core;
 use crate::node::observers::log_warning;
-use crate::roster::ClusterLease;
 
 /// The lease requests and address checks that a node performs before forming a cluster, and while
 /// it is a member.
@@ -100,10 +101,14 @@ impl FormationGuard {
     }
 
     /// Returns the time at which the next lease request or address check is due.
-    pub(crate) fn poll_timeout(&self, machine: &Membership) -> Option<Instant> {
+    pub(crate) fn poll_timeout(
+        &self,
+        machine: &Membership,
+        failover: &FailoverDriver,
+    ) -> Option<Instant> {
         let interval = match machine.phase() {
             _ if !self.requests.is_empty() => return None,
-            Phase::Member | Phase::Exiting if self.needs_lease(machine) => {
+            Phase::Member | Phase::Exiting if self.lease.is_some() && failover.is_relay() => {
                 self.renewal_interval(machine, RENEW_INTERVAL)
             }
             Phase::Member if self.lease.is_some() => {
@@ -132,18 +137,22 @@ impl FormationGuard {
         renewal.map(|renewal| renewal.requested_at)
     }
 
-    /// Returns the state of the cluster's lease, if this node is or was a member and has a backend.
-    pub(crate) fn cluster_lease(&self, machine: &Membership) -> Option<ClusterLease> {
+    /// Returns the time until which this node relies on the cluster's lease, if this node is or was
+    /// a member and has a backend.
+    pub(crate) fn cluster_lease(&self, machine: &Membership) -> Option<Instant> {
         self.lease.as_ref()?;
-        let (since, valid_for) = match self.renewed_at(machine) {
-            Some(renewed_at) => (renewed_at, STOP_AFTER),
-            None => (machine.joined_at()?, Duration::ZERO),
-        };
-        Some(ClusterLease { until: since + valid_for, is_needed: machine.may_be_succeeded(since) })
+        self.renewed_at(machine).map(|renewed_at| renewed_at + STOP_AFTER).or(machine.joined_at())
     }
 
-    fn needs_lease(&self, machine: &Membership) -> bool {
-        self.cluster_lease(machine).is_some_and(|lease| lease.is_needed)
+    /// Returns whether another cluster has formed while this member could not renew the lease.
+    fn has_successor(&mut self, machine: &Membership) -> bool {
+        let was_taken = std::mem::take(&mut self.was_taken);
+        let Some(since) = self.renewed_at(machine).map(|at| now() - at) else { return false };
+        // In a large cluster, most members let the lease lapse between their own renewals.
+        since >= STOP_AFTER
+            && (was_taken
+                || machine.has_met_other_cluster(now())
+                    && since >= idle_renewal_interval(machine) + RENEW_INTERVAL)
     }
 
     /// Returns what this node's next request is for.
@@ -169,12 +178,14 @@ impl FormationGuard {
 
     /// Starts the address check and the lease request if they are due. The request is for this
     /// node's current cluster, or for the cluster that the node would form.
-    pub(crate) fn poll(&mut self, core: &Arc<Core>, machine: &mut Membership) {
+    pub(crate) fn poll(
+        &mut self,
+        core: &Arc<Core>,
+        machine: &mut Membership,
+        failover: &FailoverDriver,
+    ) {
         self.expire_command(machine);
-        let was_taken = std::mem::take(&mut self.was_taken);
-        let has_lapsed = self.renewed_at(machine).is_some_and(|at| at + STOP_AFTER <= now())
-            && self.needs_lease(machine);
-        if has_lapsed && (was_taken || machine.has_met_other_cluster(now())) {
+        if self.has_successor(machine) && failover.can_have_roster() {
             machine.handle_succeeded(now());
         }
         if self.has_lease_problem && !matches!(machine.phase(), Phase::Member | Phase::Exiting) {
@@ -183,7 +194,7 @@ impl FormationGuard {
         if self.conflict.is_some() && !self.needs_address_check(machine) {
             self.record_conflict(core, None);
         }
-        if self.poll_timeout(machine).is_none_or(|due| due > now()) {
+        if self.poll_timeout(machine, failover).is_none_or(|due| due > now()) {
             return;
         }
         let requested_at = now();
@@ -217,19 +228,12 @@ impl FormationGuard {
     }
 
     /// Releases the lease of a cluster that has ended, so that the next cluster need not wait.
-    /// Returns whether the release has started.
-    pub(crate) fn release_if_last(&mut self, core: &Core, machine: &Membership) -> bool {
+    pub(crate) fn release_if_last(&mut self, core: &Arc<Core>, machine: &Membership) {
         let renewal = self.renewed.take_if(|_| machine.has_left_last());
-        let Some((renewal, lease)) = renewal.zip(self.lease.as_ref()) else { return false };
+        let Some((renewal, lease)) = renewal.zip(self.lease.as_ref()) else { return };
         let holder = Holder::shared(lease, &self.lease_name, &renewal.cluster.to_string());
-        let final_write = core.tasks.final_writes.token();
         self.requests.abort_all();
-        core.tasks.spawn(async move {
-            // A lease that is not released expires.
-            drop(holder.release().await);
-            drop(final_write);
-        });
-        true
+        core.tasks.spawn(release(core, vec![holder], Duration::ZERO));
     }
 
     /// Restarts the timeout for a new join command, even if the command repeats the previous
@@ -352,7 +356,7 @@ impl FormationGuard {
     }
 }
 
-/// Returns the interval at which this member renews the lease while its work does not depend on it.
+/// Returns the interval at which a member renews the lease while the member grants no leases.
 ///
 /// In a large cluster, only the leader keeps the normal interval, so that the load on the lease
 /// backend does not grow with the cluster.

@@ -44,10 +44,13 @@ pub(crate) mod members_file;
 pub(crate) mod quarantine;
 pub(crate) mod recently_removed;
 pub(crate) mod redial;
+mod release;
 pub(crate) mod seed_resolver;
 pub(crate) mod seeds;
 pub(crate) mod seeds_file;
 pub(crate) mod seeds_source;
+#[cfg(feature = "testkit")]
+pub(crate) mod simulated_file;
 pub(crate) mod succession;
 pub(crate) mod tie_break;
 mod updates;
@@ -70,7 +73,7 @@ use crate::diagnostic::{Code, Diagnostic};
 use crate::event::OneLine;
 use crate::membership::event::{ClusterEvent, JoinRefusal, StopCause};
 use crate::membership::explain::{Explanation, JoinProgress};
-use crate::membership::machine::{self, Membership, Phase, RequestError};
+use crate::membership::machine::{self, FormationRule, Membership, Phase, RequestError};
 use crate::membership::member::{Member, MemberStatus};
 use crate::membership::profile::Profile;
 use crate::membership::seed_list::SeedList;
@@ -150,6 +153,7 @@ struct HandleShared {
     empty_source: watch::Sender<Option<String>>,
     /// The profile that this node advertises.
     profile: Arc<Profile>,
+    formation_rule: FormationRule,
     /// The expected time from a member's crash until the member is marked unreachable.
     detection_time: Duration,
     /// The time from marking a member unreachable until the downing decision, in the smallest
@@ -291,7 +295,7 @@ impl Cluster {
     ) -> (Self, TaskChannels) {
         let (commands, receiver) = mpsc::channel(COMMAND_CAPACITY);
         let mut view = ClusterView::new(machine.phase(), machine.state());
-        view.standing.is_barred = failover.is_exclusive;
+        view.standing.is_barred = failover.has_backend;
         let failover = Arc::new(FailoverHandle::new(failover));
         let (sender, view) = watch::channel(view);
         let succession = Arc::new(SuccessionHandle::new(view.clone()));
@@ -324,6 +328,7 @@ impl Cluster {
             may_join_others: AtomicBool::new(false),
             empty_source: watch::Sender::default(),
             profile: profile.into(),
+            formation_rule: machine.formation_rule(),
             detection_time: machine.detection_time(),
             stable_after: machine.stable_after(),
             sources: RwLock::default(),
@@ -376,6 +381,12 @@ impl Cluster {
     /// Records that the node has seeds other than itself, or a source of such seeds.
     pub(crate) fn expect_others(&self) {
         self.shared.may_join_others.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether this node would forget its cluster in a restart, and so must not host
+    /// singletons or entities.
+    pub(crate) fn needs_members_file(&self) -> bool {
+        self.shared.formation_rule == FormationRule::Unguarded
     }
 
     /// Returns the expected time from a member's crash until the member is marked unreachable.
@@ -553,9 +564,6 @@ impl Cluster {
     /// warnings at WARN level. The list is empty if the member is known to have stopped.
     ///
     /// The method returns once this node has made the change. Gossip informs the other members.
-    ///
-    /// With the address of a [missed](Explanation::missed) node, the method dismisses that node, so
-    /// that the cluster no longer depends on its lease backend because of it.
     ///
     /// # Errors
     ///

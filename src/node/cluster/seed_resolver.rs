@@ -7,13 +7,11 @@
 //! as seeds.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 
 use litemap::LiteMap;
 
 use crate::address::Address;
 use crate::membership::machine::MAX_SEEDS;
-use crate::membership::seed_list::ListedSeed;
 
 /// The configured seeds, and the nodes that have answered at each seed.
 #[derive(Debug)]
@@ -35,8 +33,6 @@ pub(crate) struct ResolvedSeeds {
     pub(crate) nodes: Vec<Address>,
     /// The names that may lead to further nodes.
     pub(crate) aliases: Vec<Address>,
-    /// The seeds at each of which a member is expected.
-    pub(crate) listed: Vec<ListedSeed>,
 }
 
 impl SeedResolver {
@@ -104,42 +100,7 @@ impl SeedResolver {
         }
         let aliases = self.aliases().filter(|name| !resolved.nodes.contains(name));
         resolved.aliases = aliases.cloned().collect();
-        resolved.listed = self.configured.iter().flat_map(|name| self.listed_as(name)).collect();
         resolved
-    }
-
-    /// Returns a seed for each address of `name`, or the name itself unless it has several.
-    fn listed_as(&self, name: &Address) -> Vec<ListedSeed> {
-        let seed_at = |address: &Address| ListedSeed {
-            address: address.clone(),
-            nodes: self.answered.get(address).into_iter().flatten().cloned().collect(),
-        };
-        let addresses = self.addresses_in_use(name);
-        if addresses.len() > 1 {
-            return addresses.into_iter().map(seed_at).collect();
-        }
-        let mut seed = seed_at(name);
-        seed.nodes.extend(addresses.into_iter().flat_map(|address| self.nodes_at(address)));
-        vec![seed]
-    }
-
-    /// Returns the addresses of `name`, without those of an IP version that the nodes evidently do
-    /// not use. A name such as `localhost` has an address of each version, for a single node.
-    fn addresses_in_use(&self, name: &Address) -> Vec<&Address> {
-        let is_v6 = |address: &Address| address.host().contains(':');
-        let is_node = |address: &&Address| {
-            self.answered.contains_key(*address)
-                || self.answered.get(name).is_some_and(|nodes| nodes.contains(*address))
-        };
-        let mut addresses: Vec<_> = self.addresses.get(name).into_iter().flatten().collect();
-        let own = Some(&self.own_address).filter(|own| own.host().parse::<IpAddr>().is_ok());
-        let used: Vec<_> =
-            addresses.iter().copied().filter(is_node).chain(own).map(is_v6).collect();
-        let is_used = |address: &&Address| used.contains(&is_v6(address));
-        if addresses.iter().any(is_used) {
-            addresses.retain(is_used);
-        }
-        addresses
     }
 
     fn nodes_of(&self, name: &Address) -> Vec<Address> {
@@ -255,21 +216,5 @@ mod tests {
         seeds.record_answer(&address("y"), address("b"));
         seeds.set_configured(address_list(&["z", "x"]));
         assert_resolves(&seeds, &["z", "a"], &["x"]);
-    }
-
-    #[test]
-    fn name_is_listed_once_for_each_address_that_a_node_may_use() {
-        let listed = |host, nodes: &[&str]| ListedSeed {
-            address: address(host),
-            nodes: address_list(nodes),
-        };
-        let mut seeds = resolver_with("c", &["shop"]);
-        assert_eq!(seeds.resolved().listed, [listed("shop", &[])]);
-        seeds.record_answer(&address("shop"), address("a"));
-        seeds.set_addresses(address("shop"), address_list(&["10.0.0.1", "10.0.0.2", "fd00::1"]));
-        seeds.record_answer(&address("10.0.0.1"), address("a"));
-        assert_eq!(seeds.resolved().listed, [listed("10.0.0.1", &["a"]), listed("10.0.0.2", &[])]);
-        seeds.set_addresses(address("shop"), address_list(&["10.0.0.3"]));
-        assert_eq!(seeds.resolved().listed, [listed("shop", &["10.0.0.3"])]);
     }
 }

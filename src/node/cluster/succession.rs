@@ -1,5 +1,4 @@
-//! `SUCCESSION` frames: the members' messages about losses, and their requests to break a tie for
-//! each other.
+//! `SUCCESSION` frames: the members' requests to break a tie for each other.
 //!
 //! A half whose voters all lack the lease backend could not win a tie. A joiner that reaches the
 //! backend would then keep the cluster's lease without ever serving. Any member therefore requests
@@ -98,7 +97,7 @@ impl SuccessionHandle {
         let may_help = |member: &&Member| {
             member.node() != state.own()
                 && member.status() != MemberStatus::Down
-                && member.profile().shares_losses()
+                && member.profile().breaks_ties()
                 && core.live_incarnation(member.node().address()).as_ref() == Some(member.node())
         };
         let mut helpers: Vec<_> = state.members().iter().filter(may_help).collect();
@@ -124,7 +123,7 @@ impl SuccessionHandle {
 }
 
 /// Sends a message to a member, or drops the message if the outbox is full.
-pub(super) fn send(core: &Arc<Core>, to: &Address, pdu: &SuccessionPdu) {
+fn send(core: &Arc<Core>, to: &Address, pdu: &SuccessionPdu) {
     if let (Ok(peer), Some(bytes)) = (core.peer(to), pdu.encode()) {
         peer.outbox.offer_succession(&bytes).ok();
     }

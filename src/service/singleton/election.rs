@@ -74,7 +74,7 @@ pub(super) struct ClusterFacts {
     pub(super) allowed_numbers: Option<Range<u64>>,
     /// The time until which a member that was evicted from the roster may still have a lease.
     pub(super) hold_until: Option<Instant>,
-    /// In exclusive mode, the token with which the roster holds the backend's lease.
+    /// The token with which the roster holds the backend's lease.
     pub(super) anchor: Option<u64>,
     /// Whether this node has no lease.
     pub(super) is_suspended: bool,

@@ -55,8 +55,7 @@ async fn five_pods_that_start_at_once_form_one_cluster() {
 async fn exactly_one_of_two_pods_continues_after_a_crash_or_a_partition() {
     let name = "deployments::exactly_one_of_two_pods_continues_after_a_crash_or_a_partition";
     let Some(mut shop) = Shop::start(name).await else { return };
-    for (fault, cost) in [("kill", "3"), ("kill", "2"), ("cut", "3"), ("exclusive", "3")] {
-        shop.set_variable("SHOP_FAILOVER_EXCLUSIVE", &(fault == "exclusive").to_string()).await;
+    for (fault, cost) in [("kill", "3"), ("kill", "2"), ("cut", "3")] {
         shop.scale(2).await;
         let before = shop.until_settled(2).await;
         let run = until("the singleton", async || shop.run_of("singleton").await, Option::is_some);
@@ -124,25 +123,27 @@ async fn budget_allows_the_eviction_of_pods_that_are_not_ready() {
 }
 
 #[tokio::test]
-async fn outage_of_the_api_server_stops_only_leased_singletons() {
-    let name = "deployments::outage_of_the_api_server_stops_only_leased_singletons";
+async fn outage_of_the_api_server_suspends_singletons_but_keeps_the_cluster() {
+    let name = "deployments::outage_of_the_api_server_suspends_singletons_but_keeps_the_cluster";
     let Some(mut shop) = Shop::start(name).await else { return };
     shop.scale(3).await;
     let before = shop.until_settled(3).await;
     let leased =
         until("the singleton", async || shop.run_of("leased").await, Option::is_some).await;
     let first_seed = shop.pod_with_cost("3").await;
-    let load = Load::start(&shop.client);
+    let plain =
+        until("the singleton", async || shop.run_of("singleton").await, Option::is_some).await;
     shop.plane.kill_api_server().await;
     assert_eq!(shop.observe_for(20).await, before);
     assert_eq!(shop.run_of("leased").await, None);
-    assert_eq!(load.stop().await.len(), 1, "the plain singleton keeps running");
+    assert_eq!(shop.run_of("singleton").await, None);
 
     // When the server returns, the cluster's lease has expired, and the first seed is alone.
     shop.cut_off(&first_seed);
     assert_eq!(shop.observe_for(40).await.len(), 2);
     shop.plane.start_api_server().await;
     until("the next run", async || shop.run_of("leased").await, |run| *run > leased).await;
+    until("the next run", async || shop.run_of("singleton").await, |run| *run > plain).await;
     assert_eq!(shop.observe_for(15).await.len(), 2);
     shop.plane.network.heal();
     assert_eq!(shop.until_settled(3).await, before);

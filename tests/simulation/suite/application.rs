@@ -12,7 +12,7 @@ use tellwire::node::{Actor, Context};
 use tellwire::testkit::World;
 use tellwire::time::Schedule;
 use tellwire::{BoxError, Node};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::ledger::{Instance, Ledger};
 use super::probes::{self, Target};
@@ -83,9 +83,6 @@ tellwire::remote_messages! {
 pub(super) struct Host {
     pub(super) world: World,
     node: tellwire::node::WeakNode,
-    /// Whether no earlier process has run at this address.
-    is_first_start: bool,
-    started_at: Instant,
     pub(super) ledger: Arc<Ledger>,
 }
 
@@ -169,10 +166,7 @@ pub(super) fn has_long_work(world: &World) -> bool {
 impl Host {
     fn new(node: &Node, world: &World) -> Self {
         let ledger = world.shared::<Ledger>();
-        let is_first_start =
-            world.host().is_some_and(|host| !ledger.entries().hosts.contains(&host));
-        let started_at = Instant::now();
-        Self { world: world.clone(), node: node.downgrade(), is_first_start, started_at, ledger }
+        Self { world: world.clone(), node: node.downgrade(), ledger }
     }
 
     pub(super) fn factory<E>(
@@ -202,28 +196,7 @@ impl Host {
 
     fn report_poll(&self, name: String, token: u64) {
         let instance = Instance { host: self.world.host().unwrap(), token };
-        let cluster = self.cluster();
-        let is_new = |cluster: &_| !self.ledger.entries().unnoticed_until.contains_key(cluster);
-        if let Some(cluster) = cluster.filter(is_new) {
-            let until = self.is_stranger().then(|| self.started_at + DISCOVERY_TIME);
-            self.ledger.entries().unnoticed_until.insert(cluster, until);
-        }
-        self.ledger.add_poll(name, cluster, instance);
-    }
-
-    /// Returns whether this host has never met another, and no other reaches the database.
-    fn is_stranger(&self) -> bool {
-        let Some(node) = self.node.upgrade().filter(|_| self.is_first_start) else { return false };
-        let links = node.associations();
-        let has_met = |other: &Node| {
-            links.iter().any(|link| link.address == other.address() && link.activations > 0)
-        };
-        let mut others = self.world.hosts();
-        others.retain(|host| Some(*host) != self.world.host());
-        others.into_iter().all(|host| {
-            !self.world.reaches_database(host)
-                && !self.world.node(host).is_some_and(|other| has_met(&other))
-        })
+        self.ledger.add_poll(name, self.cluster(), instance);
     }
 
     pub(super) fn report_turn(&self, cx: &Context) {
@@ -400,6 +373,3 @@ const SLOW_HANDLER_TIME: Duration = Duration::from_millis(300);
 const BUSY_TIME: Duration = Duration::from_secs(12);
 /// How long two clusters may overlap after the database has lost a lease.
 const LAPSE_TIME: Duration = Duration::from_secs(10);
-/// The time in which members notice a new seed and suspend their work: `join.probe_interval`, and a
-/// margin for the grants that are still valid.
-const DISCOVERY_TIME: Duration = Duration::from_secs(13);

@@ -41,11 +41,6 @@ pub(super) struct Entries {
     pub(super) starts: usize,
     /// How long two clusters may run the same work.
     pub(super) allowed_overlap: Duration,
-    /// For each cluster that a new host has formed without meeting another, the time by which the
-    /// previous cluster has found that host among its seeds.
-    pub(super) unnoticed_until: BTreeMap<ClusterId, Option<Instant>>,
-    /// Whether the two clusters may overlap until then, which only exclusive mode prevents.
-    pub(super) tolerates_strangers: bool,
     /// The first and the last time at which two clusters were seen in the latest overlap.
     overlap: Option<(Instant, Instant)>,
     /// Whether an outsider has had the database to itself for long enough to take over.
@@ -119,13 +114,6 @@ impl Ledger {
         let other = std::mem::replace(last, cluster);
         let earlier = before.replace((other, Instant::now()));
         if earlier.is_none_or(|(earlier, at)| earlier != cluster || at.elapsed() >= OVERLAP_TIME) {
-            return;
-        }
-        let is_unnoticed = |cluster| {
-            let until = entries.unnoticed_until.get(cluster).copied().flatten();
-            until.is_some_and(|until| Instant::now() < until)
-        };
-        if entries.tolerates_strangers && (is_unnoticed(&cluster) || is_unnoticed(&other)) {
             return;
         }
         let ongoing = entries.overlap.filter(|(_, last)| last.elapsed() < OVERLAP_TIME);

@@ -78,12 +78,8 @@ impl Configuration {
             .upgrade_to(application::start)
             .without_operator();
         let simulation = simulation.hosts(1..=7).faults(self.faults).settle_timeout(HEALING_TIME);
-        let simulation = simulation.configure(move |builder, world| {
-            let is_exclusive =
-                self.has_lease_backend && world.host().is_some() && world.seed() % 5 == 4;
-            let builder = builder.setting("failover.enabled", &self.has_roster.to_string())?;
-            Ok(builder
-                .setting("failover.exclusive", &(is_exclusive && self.has_roster).to_string())?)
+        let simulation = simulation.configure(move |builder, _| {
+            Ok(builder.setting("failover.enabled", &self.has_roster.to_string())?)
         });
         if self.uses_directory && self.has_roster {
             return simulation.through_database();

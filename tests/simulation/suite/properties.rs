@@ -63,7 +63,7 @@ pub(super) enum Property {
     Liveness,
     /// An outsider takes no lease of the cluster, if a member reconnects within 6 s of it.
     Precedence,
-    /// A database outage interrupts no singleton or in-memory entity, if no member is missing.
+    /// Without a roster, a database outage interrupts no singleton or in-memory entity.
     Independence,
     /// While a single host of three or more keeps crashing, the others take over its work.
     Takeover,

@@ -83,6 +83,7 @@ async fn last_member_to_leave_releases_the_lease_of_the_cluster() {
         cluster.node(node).shutdown(30 * SECOND).await;
     }
     assert_eq!(connections[0].holder("cluster/Test"), None);
+    assert_eq!(connections[0].holder("roster/Test"), None);
 }
 
 #[tokio::test(start_paused = true)]
@@ -92,6 +93,7 @@ async fn members_that_leave_together_release_the_lease_of_the_cluster() {
     let deadline = 30 * SECOND;
     tokio::join!(first.shutdown(deadline), second.shutdown(deadline), third.shutdown(deadline));
     assert_eq!(connections[0].holder("cluster/Test"), None);
+    assert_eq!(connections[0].holder("roster/Test"), None);
 }
 
 #[tokio::test(start_paused = true)]
@@ -143,21 +145,6 @@ async fn minority_does_not_take_the_lease_right_after_an_outage_of_the_backend()
     sleep(30 * SECOND).await;
     assert_eq!(cluster.node(2).cluster().phase(), Phase::Joining);
     assert_eq!(Target::Singleton.try_ask(&cluster.node(0), SECOND).await, Some(before));
-}
-
-#[tokio::test(start_paused = true)]
-async fn cluster_whose_lost_member_has_returned_does_not_need_the_backend() {
-    let (cluster, connections) = start_with_backend(3).await;
-    cluster.network.crash(2).await.unwrap();
-    sleep(10 * SECOND).await;
-    cluster.restart(2).await;
-    cluster.wait_until_active(0..3).await;
-    let before = Target::Singleton.ask(&cluster.node(0)).await;
-    for connection in &connections {
-        connection.set_away(true);
-    }
-    sleep(60 * SECOND).await;
-    assert_eq!(Target::Singleton.try_ask(&cluster.node(2), SECOND).await, Some(before));
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,9 +4,8 @@
 //! polled after a later activation has started.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
-mod absent_seeds;
+mod backend;
 mod crashes;
-mod exclusive;
 mod healing;
 mod modes;
 mod partitions;

@@ -155,7 +155,6 @@ async fn wrong_settings_are_refused_at_startup() {
         };
         assert_eq!((knob, least), (name, Duration::from_millis(minimum)));
     }
-    assert!(matches!(start("failover.exclusive", "true").await, StartError::Exclusive));
 }
 
 #[tokio::test(start_paused = true)]

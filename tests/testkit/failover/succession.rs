@@ -1,6 +1,5 @@
-//! Who takes the leases of a cluster, and when the cluster depends on them.
+//! Who takes the leases of a cluster.
 
-use tellwire::Address;
 use tellwire::membership::{MemberStatus, Phase};
 use tellwire::node::Context;
 use tellwire::testkit::Leases;
@@ -15,10 +14,6 @@ impl Cluster {
     pub(super) async fn serves(&self, node: usize) -> bool {
         Target::Singleton.try_ask(&self.node(node), SECOND).await.is_some()
     }
-
-    pub(super) async fn missed(&self, node: usize) -> Vec<Address> {
-        self.node(node).cluster().explain().await.unwrap().missed
-    }
 }
 
 pub(super) fn set_away(connections: &[Leases], is_away: bool) {
@@ -28,9 +23,8 @@ pub(super) fn set_away(connections: &[Leases], is_away: bool) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn restarted_members_still_miss_a_member_that_was_lost_before() {
+async fn restarted_members_without_the_backend_yield_to_a_member_that_was_lost_before() {
     let (cluster, connections) = start_with_backend(4).await;
-    let lost = cluster.node(3).address();
     cluster.network.isolate(3).unwrap();
     cluster.wait_until_active(0..3).await;
     sleep(15 * SECOND).await;
@@ -39,7 +33,6 @@ async fn restarted_members_still_miss_a_member_that_was_lost_before() {
         cluster.restart(node).await;
         cluster.node(node).cluster().when_up().await.unwrap();
         sleep(5 * SECOND).await;
-        assert_eq!(cluster.missed(node).await, std::slice::from_ref(&lost));
     }
     set_away(&connections[..3], true);
     sleep(40 * SECOND).await;
@@ -47,46 +40,21 @@ async fn restarted_members_still_miss_a_member_that_was_lost_before() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn cluster_that_has_dismissed_its_missed_member_serves_without_the_backend() {
-    let (cluster, connections) = start_with_backend(4).await;
-    let lost = cluster.node(3).address();
-    cluster.network.crash(3).await.unwrap();
-    sleep(10 * SECOND).await;
-    let explanation = cluster.node(0).cluster().explain().await.unwrap();
-    assert!(explanation.to_string().contains(&format!("missed: {lost}")), "{explanation}");
-    let warnings = cluster.node(2).cluster().down(&lost).await.unwrap();
-    assert_eq!(warnings.len(), 1);
-    set_away(&connections, true);
-    sleep(30 * SECOND).await;
-    assert_eq!(cluster.missed(0).await, []);
-    assert!(cluster.serves(0).await);
-    assert!(cluster.node(2).cluster().down(&lost).await.is_err());
-}
-
-#[tokio::test(start_paused = true)]
 async fn young_members_grant_leases_while_the_oldest_lack_the_backend() {
-    for is_exclusive in ["false", "true"] {
-        let backend = Leases::new();
-        let connections = Vec::from_iter((0..6).map(|_| backend.another_way()));
-        let shared = connections.clone();
-        let cluster = Cluster::start_with(6, move |number, node| {
-            node.lease(shared[number].clone()).setting("failover.exclusive", is_exclusive).unwrap()
-        })
-        .await;
-        let mut by_age = Vec::from_iter(0..6);
-        by_age.sort_by_key(|node| cluster.node(*node).cluster().self_member().unwrap().up_number());
-        cluster.network.crash(by_age[5]).await.unwrap();
-        sleep(6 * SECOND).await;
-        let before = Target::Singleton.ask(&cluster.node(by_age[3])).await;
-        for node in &by_age[..3] {
-            connections[*node].set_away(true);
-        }
-        sleep(15 * SECOND).await;
-        for _ in 0..30 {
-            sleep(SECOND).await;
-            let answer = Target::Singleton.try_ask(&cluster.node(by_age[3]), SECOND / 10).await;
-            assert_eq!(answer, Some(before), "exclusive: {is_exclusive}");
-        }
+    let (cluster, connections) = start_with_backend(6).await;
+    let mut by_age = Vec::from_iter(0..6);
+    by_age.sort_by_key(|node| cluster.node(*node).cluster().self_member().unwrap().up_number());
+    cluster.network.crash(by_age[5]).await.unwrap();
+    sleep(6 * SECOND).await;
+    let before = Target::Singleton.ask(&cluster.node(by_age[3])).await;
+    for node in &by_age[..3] {
+        connections[*node].set_away(true);
+    }
+    sleep(15 * SECOND).await;
+    for _ in 0..30 {
+        sleep(SECOND).await;
+        let answer = Target::Singleton.try_ask(&cluster.node(by_age[3]), SECOND / 10).await;
+        assert_eq!(answer, Some(before));
     }
 }
 
@@ -148,22 +116,6 @@ async fn named_data_centre_heals_only_if_it_was_the_only_one() {
         sleep(30 * SECOND).await;
         assert_eq!(node.cluster().phase() == Phase::Member, heals);
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn joiner_with_refused_settings_is_not_missed() {
-    let backend = Leases::new();
-    let shared = backend.clone();
-    let network = tellwire::testkit::Network::builder(3).seeds(0..2).invariants(Vec::new());
-    let network = network.each(move |number, node| {
-        let wait = if number == 2 { "fixed=9s" } else { "fixed=8s" };
-        node.lease(shared.clone()).setting("downing.stable_after", wait).unwrap()
-    });
-    let network = network.start().await.unwrap();
-    sleep(20 * SECOND).await;
-    let explanation = network.node(0).unwrap().cluster().explain().await.unwrap();
-    assert_eq!((explanation.members, explanation.turned_away.len()), (2, 1));
-    assert_eq!(explanation.missed, []);
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,6 +5,7 @@ use std::time::Instant;
 use super::{JoinStep, Joiner, Stage};
 use crate::address::Address;
 use crate::membership::discovery_responses::Answer;
+use crate::membership::machine::FormationRule;
 
 /// How long a member's reply prevents formation, as a multiple of `seed_timeout`. The result is 2
 /// minutes by default.
@@ -83,7 +84,7 @@ impl Joiner {
         };
         let has_found_cluster = self.answers().has_heard_of_cluster(now, window)
             || self.answers().unexpired(now).any(is_of_member);
-        // A cluster that this node reaches only in part misses this node, and so needs its lease.
+        // A cluster that this node reaches only in part works only while it holds its lease.
         let is_barred = !self.answers().blocking_contacts(now).is_empty();
         (self.rejoin.is_some() || self.seeds.contains(&self.self_address))
             && now >= since + self.settings.ask_interval
@@ -97,6 +98,33 @@ impl Joiner {
     pub(in crate::membership) fn waits_for_former_members(&self) -> bool {
         self.rejoin.is_some()
             || self.is_blocked_by_rejoiner && matches!(self.stage, Stage::Asking { .. })
+    }
+
+    /// Records at which seeds no node runs. Only the seeds of one machine can prove that.
+    pub(in crate::membership) fn handle_dial_results(
+        &mut self,
+        is_absent: impl Fn(&Address) -> bool,
+    ) {
+        if matches!(self.rule, FormationRule::OneMachine { .. }) && self.is_first_seed() {
+            self.absent = self.other_seeds().filter(|seed| is_absent(seed)).cloned().collect();
+        }
+    }
+
+    /// Returns the seeds that may be in a cluster, and whose silence keeps this node from forming
+    /// one.
+    pub(super) fn unaccounted_seeds(&self) -> Vec<&Address> {
+        let Stage::Asking { non_members, .. } = &self.stage else { return Vec::new() };
+        let needs_proof =
+            matches!(self.rule, FormationRule::MembersFile | FormationRule::OneMachine { .. });
+        if !needs_proof || !self.is_first_seed() || self.has_formation_command {
+            return Vec::new();
+        }
+        // While a cluster migrates to TLS, the seed list names this node under both schemes.
+        let own = (self.self_address.host(), self.self_address.port());
+        self.other_seeds()
+            .filter(|seed| (seed.host(), seed.port()) != own)
+            .filter(|seed| !non_members.contains(*seed) && !self.absent.contains(*seed))
+            .collect()
     }
 
     pub(super) fn form_if_alone(&mut self, now: Instant) {
@@ -133,7 +161,8 @@ impl Joiner {
             .map(|at| at + self.settings.seed_timeout * CLUSTER_SEEN_TIMEOUT_FACTOR);
         let may_form = self.is_first_seed()
             && !self.is_refused_for_settings
-            && !self.is_blocked_by_auth_failure();
+            && !self.is_blocked_by_auth_failure()
+            && self.unaccounted_seeds().is_empty();
         may_form.then(|| cluster_expiry.map_or(silence_deadline, |at| at.max(silence_deadline)))
     }
 

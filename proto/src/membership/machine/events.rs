@@ -66,7 +66,7 @@ impl Membership {
         }
         if previous_state.members != self.reported.members {
             self.forget_twin();
-            self.report_members(now, &previous_state);
+            self.report_members(&previous_state);
             let members = &self.reported.members;
             self.exiting_confirmed.retain(|node| members.contains_key(node));
         }
@@ -150,17 +150,12 @@ impl Membership {
         }
     }
 
-    fn report_members(&mut self, now: Instant, previous_state: &ReportedState) {
+    fn report_members(&mut self, previous_state: &ReportedState) {
         for (node, member) in previous_state.members.iter() {
             if !self.reported.members.contains_key(node) {
                 let member = member.clone();
                 let previous = member.status();
                 self.record_removed_seed(member.node().address());
-                if matches!(previous, MemberStatus::Leaving | MemberStatus::Exiting) {
-                    self.excuse_seed(member.node().address());
-                } else {
-                    self.record_loss(now, member.node().address());
-                }
                 if previous == MemberStatus::Down {
                     self.record_lost_address(member.node().address());
                 } else if previous == MemberStatus::Exiting {

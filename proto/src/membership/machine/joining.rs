@@ -266,6 +266,9 @@ impl Membership {
         if !self.admits_members() {
             return self.send_nack(node);
         }
+        if let Some(refusal) = self.single_node_refusal(node) {
+            return self.refuse_joiner(now, node, refusal);
+        }
         if self.check_probation(now, node) {
             // The joiner retries.
             return;
@@ -506,6 +509,7 @@ impl Membership {
     }
 
     pub(super) fn form_as(&mut self, now: Instant, id: ClusterId) {
+        self.guard_formation(now);
         if self.gossip.add(Member::joining(self.own.clone(), self.profile.clone())).is_err() {
             return;
         }
@@ -523,7 +527,6 @@ impl Membership {
         self.cluster = Some(cluster);
         self.phase = Phase::Member;
         self.joined_at = Some(now);
-        self.record_former_members(now);
         // Add jitter, so that nodes admitted together do not all gossip at the same time.
         let gossip = now + self.settings.gossip_interval.mul_f64(self.rng.f64());
         self.rounds = Rounds {
@@ -581,7 +584,6 @@ impl Membership {
                 self.gossip = gossip;
                 self.gossip.mark_seen(&self.own, self.seen_mark());
                 self.become_member(now, cluster);
-                self.request_losses(now, from);
             }
             Ok(_) => self.refusals.record(RefusedPdu::WithoutMe),
             Err(_) => self.refusals.record(RefusedPdu::Malformed),
@@ -595,7 +597,7 @@ impl Membership {
         if !self.gossip.contains(node) && self.gossip.member_count() >= MAX_MEMBERS {
             return Admission::Full;
         }
-        settings.check(&self.shared_settings)
+        self.single_node_refusal(node).unwrap_or_else(|| settings.check(&self.shared_settings))
     }
 
     fn send_ack(

@@ -21,6 +21,7 @@
 //! |---|---|
 //! | `join_commands` | Seeds and join commands |
 //! | `joining` | Joining a cluster and admitting other nodes |
+//! | `first_seed` | Keeping a restarted first seed from running work in a second cluster |
 //! | `probation` | Delaying the admission of nodes in a crash loop |
 //! | `gossip` | Spreading the cluster state |
 //! | `failure_detection` | Turning missed heartbeats into reachability reports |
@@ -33,8 +34,6 @@
 //! | `termination` | Ending this node's membership |
 //! | `rejoin` | Rejoining as a new incarnation |
 //! | `succession` | Forming a cluster once the previous cluster's lease has expired |
-//! | `losses` | Tracking the nodes that could form a successor |
-//! | `absent_seeds` | Tracking the seeds that could form a successor |
 //! | `cluster_merge` | Merging two clusters |
 //! | `other_clusters` | Tracking other clusters |
 //! | `events` | Deriving events for subscribers |
@@ -56,7 +55,6 @@
 //! 4. If this node has stopped, or the peer was removed or belongs to another cluster, the reply
 //!    states only this fact, at most once per gossip round.
 
-mod absent_seeds;
 mod authorization;
 mod bootstrap;
 mod cluster_merge;
@@ -65,13 +63,13 @@ mod downing;
 mod events;
 mod eviction;
 mod failure_detection;
+mod first_seed;
 mod gossip;
 mod interface;
 mod join_commands;
 mod joining;
 mod leader_actions;
 mod lease_alone;
-mod losses;
 mod manual_down;
 mod non_member_diagnostics;
 mod other_clusters;
@@ -90,6 +88,7 @@ use litemap::LiteMap;
 
 use self::cluster_merge::MergeState;
 use self::events::ReportedState;
+pub use self::first_seed::FormationRule;
 pub use self::interface::{JoinError, MAX_SEEDS, Phase, RequestError, Setup, Transmit};
 use self::other_clusters::OtherCluster;
 use self::peer_discovery::PeerDiscovery;
@@ -240,13 +239,12 @@ pub struct Membership {
     /// Whether a seed was found in a cluster that is kept apart, and the driver has yet to be told.
     is_join_command_rejected: bool,
     probation: probation::Probation,
+    first_seed: first_seed::FirstSeed,
     /// Whether this node needs the driver's permission to form its first cluster.
     needs_formation_permit: bool,
     /// The cluster that this node will form once the driver gives permission.
     pending_formation: Option<joining::PendingFormation>,
     succession: succession::Succession,
-    losses: losses::Losses,
-    absent_seeds: absent_seeds::AbsentSeeds,
     /// The addresses of lost members, which are probed for other clusters.
     lost_addresses: VecDeque<Address>,
     /// The seeds that are or were in the same cluster as this node.
@@ -338,11 +336,10 @@ impl Membership {
             decision_log: None,
             is_join_command_rejected: false,
             probation: probation::Probation::default(),
+            first_seed: first_seed::FirstSeed::default(),
             needs_formation_permit: false,
             pending_formation: None,
             succession: succession::Succession::default(),
-            losses: losses::Losses::default(),
-            absent_seeds: absent_seeds::AbsentSeeds::default(),
             lost_addresses: VecDeque::new(),
             member_seeds: BTreeSet::new(),
             notice_times: LiteMap::new(),
@@ -418,8 +415,8 @@ impl Membership {
             self.lead_if_due(now);
             self.gossip_if_due(now);
             self.probe_if_due(now);
+            self.probe_seed_if_due(now);
             self.send_discovery_if_due(now);
-            self.exchange_losses_if_due(now);
         }
         self.settle(now);
     }
@@ -452,7 +449,7 @@ impl Membership {
         // forever.
         let decision = self.downing.poll_timeout().filter(|_| self.may_decide());
         let machines = [joiner, self.heartbeats.poll_timeout(), decision];
-        machines.into_iter().chain([gossip, leader, probe]).flatten().min()
+        machines.into_iter().chain([gossip, leader, probe, self.next_seed_probe()]).flatten().min()
     }
 
     /// Returns this node's address and incarnation.
@@ -508,9 +505,6 @@ impl Membership {
     }
 
     fn process_pdu(&mut self, now: Instant, pdu: MembershipPdu) {
-        if let MembershipPdu::InitJoin { from, cluster: None, settings } = &pdu {
-            self.record_joiner(now, from, settings);
-        }
         if let Phase::Stopped(cause) = self.phase {
             self.reply_as_stopped(now, &pdu, cause);
         } else if self.cluster.is_none() {
@@ -594,7 +588,6 @@ impl Membership {
             self.record_remote_losses(now);
             self.end_probations(now);
             self.report_changes(now);
-            self.forget_returned_members();
             self.update_phase(now);
             self.apply_findings(now);
             self.stop_if_exit_is_seen(now);

@@ -138,6 +138,7 @@ impl Membership {
         self.events = std::mem::take(&mut ended.events);
         self.refusals = std::mem::take(&mut ended.refusals);
         self.failed_rejoins = ended.failed_rejoins;
+        self.inherit_first_seed(&ended);
         self.succession = ended.next_succession();
         self.shared_settings = ended.shared_settings.clone();
         self.former_voters = match ended.cluster {
@@ -151,7 +152,6 @@ impl Membership {
         self.member_seeds = std::mem::take(&mut ended.member_seeds);
         self.events.push_back(ClusterEvent::Renewed { previous, own });
         self.joiner.inherit_seeds(ended.joiner);
-        self.absent_seeds = ended.absent_seeds.for_next_incarnation();
         (self.former_centres, self.former_leavers) = (centres, leavers);
         self.start_rejoin(now, cluster, former, ended.merge_target);
         self.former_downs = downs;

@@ -68,8 +68,6 @@ impl Membership {
             joining,
             awaited_nodes: self.joiner.awaited_nodes(now),
             failover: FailoverStatus::default(),
-            missed: self.missed_addresses(now),
-            has_unknown_losses: self.is_member() && self.losses.has_unknown(now),
             cannot_heal: self.describe_succession_obstacle(),
             silent: Vec::new(),
             unheard: Vec::new(),

@@ -2,18 +2,16 @@
 //! the previous cluster has expired, however few they are.
 //!
 //! The previous cluster may still be running behind a partition. Its members therefore need the
-//! cluster's lease for their singletons and entities while they miss a member that could succeed
-//! them. At all other times, a cluster does not depend on the backend.
+//! cluster's lease for their singletons and entities.
 //!
-//! Nodes that find each other through a database follow a simpler rule: the lease alone decides who
-//! forms the cluster, and the members always need it; see `lease_alone`.
+//! Among nodes that find each other through a database, the lease alone decides who forms the
+//! cluster; see `lease_alone`.
 
 use std::time::Instant;
 
 use super::{Membership, Phase};
 use crate::address::UniqueAddress;
 use crate::membership::event::StopCause;
-use crate::membership::member::MemberStatus;
 use crate::membership::profile::Profile;
 
 /// What a node knows about its right to form a successor.
@@ -33,19 +31,6 @@ impl Membership {
     #[must_use]
     pub fn is_succeeding(&self) -> bool {
         self.pending_formation.as_ref().is_some_and(|pending| pending.is_succession)
-    }
-
-    /// Returns whether a missing member may form another cluster if this member's lease, which was
-    /// last renewed at `renewed_at`, expires.
-    #[must_use]
-    pub fn may_be_succeeded(&self, renewed_at: Instant) -> bool {
-        // A member that has just been downed still relays, until its next incarnation begins.
-        self.cluster.is_some()
-            && self.profile.supports_succession()
-            && (!self.reported.unreachable.is_empty()
-                || self.gossip.members().any(|member| member.status() == MemberStatus::Down)
-                || self.absent_seeds.missed().next().is_some()
-                || self.losses.count_at(renewed_at))
     }
 
     /// Returns the time at which this node became a member.

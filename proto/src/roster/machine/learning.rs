@@ -135,13 +135,6 @@ impl Failover {
         if step.is_none_or(|(previous, change)| may_orphan_work(previous, change)) {
             self.holds.extend(now, terms);
         }
-        let is_gone = |seat: &Seat| !roster.contains(&seat.node);
-        if previous.iter().flat_map(|previous| previous.seats()).any(is_gone) {
-            // The driver's next update tells whether the member is missed, or has left.
-            if let Some(lease) = &mut self.cluster_lease {
-                lease.is_needed = true;
-            }
-        }
         if let Some((previous, change)) = step {
             self.report_evictions(previous, change);
         }
@@ -155,9 +148,15 @@ impl Failover {
         self.vote = Vote::default();
         self.needs_review = true;
         if terms.mode == Mode::Closed {
-            return self.close(roster);
+            // An active roster closes with voters only if a member cannot follow it. Gossip may
+            // bring that news later, and running work must continue meanwhile.
+            let was_active = previous.is_some_and(|previous| previous.terms().mode == Mode::Active);
+            self.is_exempt |= was_active && !roster.voters().is_empty();
+            self.close(roster);
+            return self.update_exemption();
         }
         self.settle();
+        self.update_exemption();
         match (previous, &mut self.relay) {
             (Some(previous), Some(relay)) => {
                 relay.begin_epoch(now, &previous, &roster);
@@ -200,6 +199,12 @@ impl Failover {
         self.needs_relay_since = None;
         self.rivals.clear();
         self.heard_relays.clear();
+    }
+
+    /// Begins or ends the time in which work runs without the anchor.
+    pub(super) fn update_exemption(&mut self) {
+        let is_active = self.roster.iter().any(|roster| roster.terms().mode == Mode::Active);
+        self.is_exempt = !is_active && (self.is_exempt || !self.members.is_eligible);
     }
 
     /// Switches from the members to the seats, as soon as no member without a seat can own work.

@@ -24,7 +24,7 @@ use self::relaying::{Anchor, AnchorTiming};
 use self::seat::HeardRelay;
 use self::voting::Vote;
 use super::holds::Holds;
-use super::interface::{ClusterLease, Config, End, Members, Output, Refused, Standing};
+use super::interface::{Config, End, Members, Output, Refused, Standing};
 use super::pdu::{Body, Pdu};
 use super::relay::Relay;
 use super::value::{Change, Mode, Roster};
@@ -63,9 +63,13 @@ pub struct Failover {
     readings_valid_from: Instant,
     /// The time at which this node first resumed from a pause since its lease expired.
     resumed_at: Option<Instant>,
-    /// The cluster's lease, if the cluster has a lease backend.
-    cluster_lease: Option<ClusterLease>,
-    /// In exclusive mode, this seat's latest result of renewing the external lease.
+    /// Whether the cluster has been unable to have a roster, and no roster has been active since.
+    /// Work then runs without the anchor.
+    is_exempt: bool,
+    /// The time until which this node relies on the cluster's lease in the backend. `None` without
+    /// a backend, and if each renewal of the anchor also renews the cluster's lease.
+    cluster_lease: Option<Instant>,
+    /// This seat's latest result of renewing the roster's lease in the backend.
     anchor: Option<Anchor>,
     anchor_timing: AnchorTiming,
     /// The earliest time of the next request for the external lease.
@@ -120,6 +124,7 @@ impl Failover {
             lease_until: now,
             readings_valid_from: now,
             resumed_at: None,
+            is_exempt: false,
             cluster_lease: None,
             anchor: None,
             anchor_timing: AnchorTiming::ANY_BACKEND,
@@ -164,6 +169,7 @@ impl Failover {
         self.members = members;
         self.needs_review = true;
         self.settle();
+        self.update_exemption();
         self.open_if_wanted(now);
     }
 
@@ -185,8 +191,8 @@ impl Failover {
     }
 
     /// Updates the cluster's lease, which limits the leases that this node grants as a relay.
-    pub fn handle_cluster_lease(&mut self, lease: Option<ClusterLease>) {
-        self.cluster_lease = lease;
+    pub fn handle_cluster_lease(&mut self, until: Option<Instant>) {
+        self.cluster_lease = until;
     }
 
     /// Gives up this node's seat. All work of the node must have ended, because no hold follows.
@@ -312,7 +318,17 @@ impl Failover {
         let mode = self.roster.as_ref().map(|roster| roster.terms().mode);
         self.departure.is_some()
             || self.is_settled && !self.is_seated()
-            || self.config.is_exclusive && mode != Some(Mode::Active)
+            || self.needs_anchor() && mode != Some(Mode::Active)
+    }
+
+    /// Returns whether this seat grants leases.
+    #[must_use]
+    pub fn is_relay(&self) -> bool {
+        self.relay.is_some()
+    }
+
+    fn needs_anchor(&self) -> bool {
+        self.config.has_backend && !self.is_exempt
     }
 
     fn process(&mut self, now: Instant, from: &UniqueAddress, pdu: Pdu) {

@@ -8,9 +8,9 @@ use crate::address::Uid;
 use crate::roster::interface::{Output, ProbeResult};
 use crate::roster::pdu::{Body, Echo, Pulse};
 use crate::roster::relay::{Relay, grant};
-use crate::roster::value::{Mode, Roster, SUCCESSION_DELAY};
+use crate::roster::value::{Mode, Roster};
 
-/// The external lease of exclusive mode.
+/// The roster's lease in the backend.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Anchor {
     pub(super) token: u64,
@@ -156,14 +156,14 @@ impl Failover {
             contact.reading = Some((echo.clock, now));
             // Only an answer shows that the link works in both directions.
             if echo.round.is_some() {
-                contact.record_answer(echo.round.and_then(|round| relay.tuner.sent_at(round)));
+                contact.record_answer();
             }
         }
     }
 
     /// Processes an echo from the current epoch.
     pub(super) fn process_echo(&mut self, now: Instant, from: Uid, roster: &Roster, echo: Echo) {
-        let has_tie_lease = self.config.has_tie_lease;
+        let has_backend = self.config.has_backend;
         let Some(relay) = &mut self.relay else { return };
         let Some(contact) = relay.contacts.get_mut(&from) else { return };
         let terms = roster.terms();
@@ -179,7 +179,7 @@ impl Failover {
         contact.status = Some(echo);
         // Either half may win the tie lease, so only a majority intersects every deciding quorum.
         let is_quorum = |voters: &BTreeSet<Uid>| {
-            if has_tie_lease { roster.is_majority(voters) } else { roster.is_quorum(voters) }
+            if has_backend { roster.is_majority(voters) } else { roster.is_quorum(voters) }
         };
         if round.is_some_and(|round| relay.confirm((from, round), terms.lease, is_quorum)) {
             let members: Vec<_> = relay.contacts.keys().copied().collect();
@@ -192,9 +192,12 @@ impl Failover {
         }
     }
 
-    /// Requests the anchor. The roster must have a quorum, or it would delay its successor.
+    /// Requests the anchor. The roster must have a quorum, and its cluster must hold the cluster's
+    /// lease, or the roster would delay its successor.
     fn renew_anchor_if_due(&mut self, now: Instant, roster: &Roster) {
-        let needs_anchor = self.config.is_exclusive && roster.terms().mode == Mode::Active;
+        let needs_anchor = self.config.has_backend
+            && roster.terms().mode == Mode::Active
+            && self.has_cluster_lease(now);
         if needs_anchor && self.renew_anchor_at <= now {
             self.renew_anchor_at = now + self.anchor_timing.retry_after;
             self.outputs.push_back(Output::RenewAnchor(roster.id()));
@@ -203,30 +206,23 @@ impl Failover {
 
     /// Returns whether this seat has recently renewed the backend's leases that grants depend on.
     fn has_backend_leases(&self, now: Instant) -> bool {
-        if !self.config.is_exclusive {
-            return self.cluster_lease.is_some_and(|lease| now < lease.until);
-        }
-        self.anchor.is_some_and(|anchor| now < anchor.until)
-            && self.cluster_lease.is_none_or(|lease| !lease.is_needed || now < lease.until)
+        self.anchor.is_some_and(|anchor| now < anchor.until) && self.has_cluster_lease(now)
     }
 
-    /// Returns the end of the lease that a relay may use and pass on.
-    ///
-    /// With a lease backend, either the cluster's lease or recent answers from all seats must rule
-    /// out another cluster. A quorum alone does not, because it may just have resumed from a pause.
+    fn has_cluster_lease(&self, now: Instant) -> bool {
+        self.cluster_lease.is_none_or(|until| now < until)
+    }
+
+    /// Returns the end of the lease that a relay may use and pass on, which outlasts neither of the
+    /// backend's leases.
     fn relay_lease(&self, relay: &Relay, roster: &Roster) -> Option<Instant> {
         let mut until = relay.confirmed_until()?;
-        if self.config.is_exclusive {
+        if self.needs_anchor() {
             let anchor =
                 self.anchor.filter(|anchor| roster.terms().anchor == Some(anchor.token))?;
             until = until.min(anchor.until);
         }
-        let Some(cluster_lease) = self.cluster_lease else { return Some(until) };
-        let window = SUCCESSION_DELAY.max(self.config.lease);
-        let is_covered = cluster_lease.is_needed || until <= cluster_lease.until;
-        let complete_at = if is_covered { None } else { relay.all_answered_at(roster) };
-        let limit = complete_at.map(|at| at + window).max(Some(cluster_lease.until));
-        limit.min(Some(until))
+        Some(self.cluster_lease.map_or(until, |cluster_lease| until.min(cluster_lease)))
     }
 
     /// Extends this node's lease to the lease that it holds as a relay.
@@ -257,7 +253,7 @@ impl Failover {
 
 /// The usual number of relays.
 const RELAYS: usize = 3;
-/// The duration for which the external lease of exclusive mode is acquired.
+/// The duration for which the roster's lease in the backend is acquired.
 pub const ANCHOR_TTL: Duration = Duration::from_secs(15);
 /// How long a relay relies on an external lease that contenders watch.
 pub const WATCHED_ANCHOR_RELIED_ON: Duration = Duration::from_secs(6);

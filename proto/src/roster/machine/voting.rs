@@ -94,7 +94,7 @@ impl Failover {
         }
         if self.may_decide(&roster)(&voters) {
             self.propose(now, &roster, change);
-        } else if self.config.has_tie_lease && roster.is_half(&voters) {
+        } else if self.config.has_backend && roster.is_half(&voters) {
             self.request_tie(now, &roster, &change, voters);
         }
     }
@@ -111,13 +111,13 @@ impl Failover {
 
     /// Returns a function that tests whether a set of voters can decide the next epoch.
     fn may_decide<'a>(&self, roster: &'a Roster) -> impl Fn(&BTreeSet<Uid>) -> bool + use<'a> {
-        let has_tie_lease = self.config.has_tie_lease;
+        let has_backend = self.config.has_backend;
         let winners = match &self.vote.tie {
             Tie::Won(half) => Some(half.clone()),
             Tie::Open | Tie::Requested(_) | Tie::Lost => None,
         };
         move |voters| {
-            if has_tie_lease {
+            if has_backend {
                 roster.is_majority(voters)
                     || winners.as_ref().is_some_and(|half| half.is_subset(voters))
             } else {
@@ -249,7 +249,7 @@ impl Failover {
         } else {
             let voters = roster.voters().iter().map(|seat| seat.node.uid());
             let voters: BTreeSet<_> = voters.filter(|uid| !is_lost(uid)).collect();
-            !(roster.is_quorum(&voters) || self.config.has_tie_lease && roster.is_half(&voters))
+            !(roster.is_quorum(&voters) || self.config.has_backend && roster.is_half(&voters))
         };
         let ticks = &mut self.vote.hopeless_ticks;
         *ticks = if is_hopeless { ticks.saturating_add(1) } else { 0 };

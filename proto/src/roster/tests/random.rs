@@ -33,7 +33,7 @@ fn tokens_are_reused_without_the_floor() {
 
 /// Runs 25 s of random faults. Any seat may be evicted, because downing is not consulted.
 fn storm(seed: u64, drift: f64, prepare: impl Fn(&mut World)) -> World {
-    let config = Config { has_tie_lease: seed % 3 == 0, ..CONFIG };
+    let config = Config { has_backend: seed % 3 == 0, ..CONFIG };
     let mut world = World::new(seed, 2 + usize::try_from(seed % 5).unwrap(), config, drift);
     prepare(&mut world);
     world.reorders = true;

@@ -4,9 +4,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::world::{CONFIG, World, address};
+use crate::roster::Config;
 use crate::roster::ProbeResult::{self, Refused, Unreachable};
 use crate::roster::pdu::Body;
-use crate::roster::{ClusterLease, Config};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -126,7 +126,7 @@ fn paused_seat_is_evicted_when_a_takeover_waits_for_it() {
 #[test]
 fn tie_of_a_healed_split_does_not_decide_the_next_crash() {
     for crashed in 0..2 {
-        let mut world = World::new(1, 2, Config { has_tie_lease: true, ..CONFIG }, 0.0);
+        let mut world = World::new(1, 2, Config { has_backend: true, ..CONFIG }, 0.0);
         world.tie_delay = 2 * SECOND;
         world.cut(0, 1, Unreachable);
         world.run(SECOND * 21 / 5);
@@ -152,13 +152,12 @@ fn tokens_start_at_the_limit_that_a_newcomer_brings() {
 #[test]
 fn paused_majority_gets_no_lease_after_the_lease_of_its_cluster_has_expired() {
     for dial_result in [Refused, Unreachable] {
-        let mut world = World::new(1, 3, Config { has_tie_lease: true, ..CONFIG }, 0.0);
+        let mut world = World::new(1, 3, Config { has_backend: true, ..CONFIG }, 0.0);
         for node in 0..3 {
-            let lease = ClusterLease { until: world.clock(node), is_needed: false };
-            world.nodes[node].machine.handle_cluster_lease(Some(lease));
+            let until = world.clock(node) + 10 * SECOND;
+            world.nodes[node].machine.handle_cluster_lease(Some(until));
         }
-        world.run(30 * SECOND);
-        assert!((0..3).all(|node| world.has_lease(node)), "a complete cluster needs no backend");
+        assert!((0..3).all(|node| world.has_lease(node)));
         for node in 0..2 {
             world.nodes[node].paused_until = world.now + 20 * SECOND;
         }

@@ -21,8 +21,7 @@ use crate::roster::{
 pub(super) const CONFIG: Config = Config {
     lease: Duration::from_millis(700),
     silence: Duration::from_millis(3_500),
-    has_tie_lease: false,
-    is_exclusive: false,
+    has_backend: false,
 };
 
 pub(super) struct World {
@@ -82,6 +81,8 @@ enum Event {
     Probed(usize, ProbeResult),
     LinkLost(usize),
     Tie(TieRequest),
+    /// The backend has renewed a roster's lease, which was requested at this time.
+    Anchor(u64, Instant),
     MembersChanged,
 }
 
@@ -231,6 +232,7 @@ impl World {
             }
             Event::Probed(peer, result) => machine.handle_probe(now, uid(peer), result),
             Event::LinkLost(peer) => machine.handle_link_loss(now, uid(peer)),
+            Event::Anchor(roster, requested_at) => machine.handle_anchor(requested_at, roster, 1),
             Event::Tie(request) => {
                 let key = (request.roster, request.epoch);
                 let is_won = *self.ties.entry(key).or_insert(request.half.clone()) == request.half;
@@ -308,7 +310,11 @@ impl World {
                     self.mark_down(node, index(evicted.uid()));
                 }
             }
-            Output::RenewAnchor(_) | Output::Ended(_) => {}
+            Output::RenewAnchor(roster) => {
+                let delay = (self.delay)(&mut self.rng);
+                self.schedule(delay, node, Event::Anchor(roster, self.clock(node)));
+            }
+            Output::Ended(_) => {}
         }
     }
 

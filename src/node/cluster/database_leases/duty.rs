@@ -8,18 +8,16 @@ use crate::node::cluster::failover::Position;
 use crate::node::cluster::formation_lease::idle_renewal_interval;
 
 /// A node's requests for the cluster's lease.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Duty {
+    #[default]
     None,
     /// The node cannot serve. It watches the lease, and takes the lease once it has ended.
     Contend,
     /// The node serves. It reads the lease at this interval, to report a lack of the database.
     Check(Duration),
     /// The cluster has no quorum that would renew the lease, but has not failed.
-    Renew {
-        interval: Duration,
-        duration: Duration,
-    },
+    Renew { interval: Duration, duration: Duration },
 }
 
 /// What a node may do in the future.

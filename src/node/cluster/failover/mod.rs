@@ -7,7 +7,6 @@ mod handle;
 mod members;
 mod position;
 mod requests;
-mod seed_age;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,7 +18,6 @@ pub(crate) use self::handle::FailoverHandle;
 use self::members::MemberFeed;
 pub(crate) use self::position::Position;
 use self::requests::Outcome;
-use self::seed_age::SeedAge;
 use super::ClusterView;
 use super::directory_status::DirectoryStatus;
 use super::succession::SuccessionHandle;
@@ -33,7 +31,7 @@ use crate::node::clock::{now, sleep_until};
 use crate::node::core::Core;
 use crate::node::observers::{Counters, log_error};
 use crate::roster::pdu::Pdu;
-use crate::roster::{Cause, ClusterLease, Config, End, Failover, Mode, Output, Seat, Standing};
+use crate::roster::{Cause, Config, End, Failover, Mode, Output, Seat, Standing};
 
 /// Drives the failover state machine of the node's current incarnation.
 pub(crate) struct FailoverDriver {
@@ -63,16 +61,11 @@ pub(crate) struct FailoverDriver {
     lease_needed_since: Instant,
     /// The reason for the lack of a lease that is currently reported.
     reported_lapse: Option<&'static str>,
-    cluster_lease: Option<ClusterLease>,
-    seed_age: SeedAge,
-    /// In exclusive mode, the ID of the latest roster that this node has followed.
-    anchored: Option<u64>,
-    has_left_last: bool,
     /// Whether the node has a database URL, so that the membership task makes the lease requests.
     has_database: bool,
     /// The roster whose lease the membership task has yet to request.
     anchor_request: Option<u64>,
-    /// The latest closed roster that the membership task has been told of.
+    /// The latest closed roster whose release has begun.
     reported_closed: Option<u64>,
     /// Whether no work may start yet, because the cluster can have a roster but none is active.
     awaits_roster: bool,
@@ -120,10 +113,6 @@ impl FailoverDriver {
             counted_until: now(),
             lease_needed_since: now(),
             reported_lapse: None,
-            cluster_lease: None,
-            seed_age: SeedAge::new(now()),
-            anchored: None,
-            has_left_last: false,
             has_database,
             anchor_request: None,
             reported_closed: None,
@@ -138,12 +127,6 @@ impl FailoverDriver {
     /// The membership is only read. The reference is exclusive because the type is not `Sync`.
     pub(crate) async fn run(&mut self, membership: &mut Membership) {
         loop {
-            let interval = membership.settings().join.probe_interval;
-            let is_outdated =
-                self.seed_age.is_outdated(now(), interval) && membership.has_changing_seeds();
-            if let Some(lease) = self.cluster_lease.filter(|_| is_outdated) {
-                self.set_cluster_lease(Some(ClusterLease { is_needed: true, ..lease }));
-            }
             let has_messages = self.step(membership);
             let standing = self.machine.standing(now());
             let has_news =
@@ -212,9 +195,8 @@ impl FailoverDriver {
     }
 
     /// Updates the cluster's lease in the backend, which limits the leases that this node grants.
-    pub(crate) fn set_cluster_lease(&mut self, lease: Option<ClusterLease>) {
-        self.cluster_lease = lease;
-        self.machine.handle_cluster_lease(lease);
+    pub(crate) fn set_cluster_lease(&mut self, until: Option<Instant>) {
+        self.machine.handle_cluster_lease(until);
     }
 
     /// Gives up this node's seat, after the node has finished its work.
@@ -278,6 +260,10 @@ impl FailoverDriver {
         let Demand { is_wanted, token } = *self.demand.borrow_and_update();
         self.is_engaged |= is_wanted;
         if !self.is_engaged {
+            if self.config.has_backend {
+                // The members decide whether this node may answer claims without a roster.
+                self.members.feed(&mut self.machine, membership);
+            }
             return false;
         }
         self.count_lapse();
@@ -328,8 +314,8 @@ impl FailoverDriver {
             gate.revoke_passes();
         }
         gate.set_lease(self.machine.lease_until());
-        if let Some(roster) = self.machine.roster().filter(|_| self.config.is_exclusive) {
-            self.anchored = Some(roster.id());
+        if !self.has_database {
+            self.release_anchor_if_closed();
         }
         while let Some(output) = self.machine.poll_output() {
             match output {
@@ -379,13 +365,7 @@ impl FailoverDriver {
         let lapse = now.saturating_duration_since(until.max(counted_until));
         let micros = u64::try_from(lapse.as_micros()).unwrap_or(u64::MAX);
         Counters::add(&self.core.observers.counters.suspended_micros, micros);
-        let reason = if self.config.is_exclusive {
-            NO_EXCLUSIVE_LEASE
-        } else if self.cluster_lease.is_some_and(|lease| lease.is_needed && lease.until <= now) {
-            NO_CLUSTER_LEASE
-        } else {
-            NO_LEASE
-        };
+        let reason = if self.config.has_backend { NO_BACKEND_LEASE } else { NO_LEASE };
         // The time since the previous step may have been a pause of this process.
         self.report_lapse((counted_until > until + self.config.lease).then_some(reason));
     }
@@ -420,11 +400,9 @@ impl FailoverDriver {
 const NO_QUORUM: &str = "too many members of the roster are gone for the rest to form a majority";
 const NO_LEASE: &str = "singletons and entities are suspended, because no majority of the members \
     confirms this node's lease";
-const NO_CLUSTER_LEASE: &str = "singletons and entities are suspended, because members are missing, \
-    and this node has not renewed the cluster's lease, which keeps them from forming another cluster";
-const NO_EXCLUSIVE_LEASE: &str = "singletons and entities are suspended, because this node reaches \
-    no majority of the members, or the cluster has not renewed its exclusive lease in the database or \
-    other lease backend (`failover.exclusive`)";
+const NO_BACKEND_LEASE: &str = "singletons and entities are suspended, because this node reaches no \
+    majority of the members, or the cluster has not renewed its leases in the database or other \
+    lease backend";
 /// For how many leases a leaving node waits for the end of its seat. A vote normally takes two
 /// round trips.
 const RESIGN_LEASES: u32 = 2;

@@ -1,4 +1,4 @@
-//! What the leases of a node with a database URL need to know about its roster.
+//! What the requests for the backend's leases need to know about the roster.
 
 use std::time::{Duration, Instant};
 
@@ -36,6 +36,16 @@ impl FailoverDriver {
         }
     }
 
+    /// Returns whether this node grants leases, and so relies on its own renewals.
+    pub(crate) fn is_relay(&self) -> bool {
+        self.machine.is_relay()
+    }
+
+    /// Returns whether the cluster can have a roster, so that its work needs the backend's leases.
+    pub(crate) fn can_have_roster(&self) -> bool {
+        self.machine.roster().is_some() || self.members.obstacle().is_none()
+    }
+
     /// Returns the roster whose lease this node, which has a quorum, has to renew now.
     pub(crate) fn take_anchor_request(&mut self) -> Option<u64> {
         self.anchor_request.take()
@@ -52,10 +62,13 @@ impl FailoverDriver {
         self.machine.handle_anchor(requested_at, roster, token);
     }
 
-    /// Returns a roster that has lost its last voter, once, with the time after which no seat can
-    /// have a lease.
+    /// Returns a roster that has closed, once, with the time after which no seat can have a lease.
+    /// With a database URL, the release ends the cluster, so the roster must have lost all voters.
     pub(crate) fn take_closed(&mut self) -> Option<(u64, Duration)> {
-        let closed = self.machine.last_closed().filter(|closed| closed.voters().is_empty())?;
+        let closed = self.machine.last_closed()?;
+        if self.has_database && !closed.voters().is_empty() {
+            return None;
+        }
         if self.reported_closed.replace(closed.id()) == Some(closed.id()) {
             return None;
         }

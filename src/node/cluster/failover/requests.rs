@@ -8,6 +8,7 @@ use crate::address::UniqueAddress;
 use crate::hash::fnv1a;
 use crate::lease::{Holder, LeaseError, NodeLease, Taken};
 use crate::node::clock::now;
+use crate::node::cluster::release::release;
 use crate::node::link::liveness::Liveness;
 use crate::roster::{ANCHOR_TTL, ProbeResult, TieRequest};
 
@@ -47,9 +48,7 @@ impl FailoverDriver {
     }
 
     pub(super) fn renew_anchor(&mut self, roster: u64) {
-        let Some(holder) = self.anchor_holder(roster).filter(|_| !self.has_left_last) else {
-            return;
-        };
+        let Some(holder) = self.anchor_holder(roster) else { return };
         let requested_at = now();
         let acquire = async move {
             Outcome::Anchor { roster, requested_at, result: holder.acquire_for(ANCHOR_TTL).await }
@@ -57,20 +56,13 @@ impl FailoverDriver {
         self.core.tasks.spawn_in(&mut self.requests, acquire);
     }
 
-    /// Releases the lease of exclusive mode after the last member has left, so that the next
-    /// cluster need not wait.
-    pub(crate) fn release_anchor(&mut self) {
-        self.has_left_last = true;
-        let Some(holder) = self.anchored.take().and_then(|id| self.anchor_holder(id)) else {
-            return;
-        };
+    /// Releases the lease of a roster that has closed, so that the next roster need not wait.
+    pub(super) fn release_anchor_if_closed(&mut self) {
+        let Some((roster, hold)) = self.take_closed() else { return };
+        let Some(holder) = self.anchor_holder(roster) else { return };
+        // A renewal would take the released lease again.
         self.requests.abort_all();
-        let final_write = self.core.tasks.final_writes.token();
-        self.core.tasks.spawn(async move {
-            // A lease that is not released expires.
-            drop(holder.release().await);
-            drop(final_write);
-        });
+        self.core.tasks.spawn(release(&self.core, vec![holder], hold));
     }
 
     fn anchor_holder(&self, roster: u64) -> Option<Holder> {
@@ -112,7 +104,7 @@ impl FailoverDriver {
             }
             // The state machine repeats the request, and the formation lease reports both problems.
             Outcome::Anchor { result: Ok(Taken::Others { holder }), .. } => {
-                tracing::debug!(holder, "another cluster holds the exclusive lease");
+                tracing::debug!(holder, "another cluster holds the roster's lease");
             }
             Outcome::Tie(_, Err(error)) | Outcome::Anchor { result: Err(error), .. } => {
                 tracing::debug!(%error, "lease request for failover failed");

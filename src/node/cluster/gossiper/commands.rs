@@ -29,7 +29,6 @@ impl Gossiper {
             ClusterCommand::Seeds(found) => {
                 let now = self.wake();
                 self.machine.handle_seeds(now, found.nodes, found.aliases);
-                self.machine.handle_listed_seeds(found.listed);
                 // The resolved seeds may be nodes that this node cannot dial.
                 self.handle_refused_handshake();
             }
@@ -49,18 +48,15 @@ impl Gossiper {
                 self.flush_output();
                 drop(done.send(outcome));
             }
-            ClusterCommand::Explain { done } => drop(done.send(self.explain())),
+            ClusterCommand::Explain { done } => {
+                self.report_dial_results();
+                drop(done.send(self.explain()));
+            }
         }
     }
 
     /// Downs a member, and returns warnings about the consequences if it is still running.
     fn down(&mut self, node: &Address) -> Result<Vec<String>, RequestError> {
-        if self.machine.handle_dismiss(node) {
-            return Ok(vec![format!(
-                "{node} is no longer missed; if it is still running and this cluster loses the \
-                 lease backend, there will be two clusters, each running its own singletons"
-            )]);
-        }
         let warnings = self.machine.handle_down(now(), node)?;
         if !self.failover.standing().is_active() {
             return Ok(warnings);

@@ -139,7 +139,7 @@ impl Gossiper {
         tracing::info!(local = %self.machine.own(), ?phase, ?detection_time, "membership started");
         loop {
             // The guard goes first, so that a succeeded cluster sends no promise to merge.
-            self.formation_guard.poll(&core, &mut self.machine);
+            self.formation_guard.poll(&core, &mut self.machine, &self.failover);
             self.poll_database_leases(None);
             self.flush_output();
             self.tie_breaker.poll(&core, &mut self.machine);
@@ -226,7 +226,7 @@ impl Gossiper {
             self.rejoin_at(),
             self.failover.stays_until(),
             self.tie_breaker.poll_timeout(&self.machine),
-            self.formation_guard.poll_timeout(&self.machine),
+            self.formation_guard.poll_timeout(&self.machine, &self.failover),
             self.database_leases.as_ref().and_then(DatabaseLeases::poll_timeout),
             self.dial_back.poll_timeout(),
         ];
@@ -304,7 +304,6 @@ impl Gossiper {
         let succession = &self.channels.succession;
         let Some((from, bytes)) = succession.inbox.pop() else { return };
         match SuccessionPdu::decode(&bytes) {
-            Some(SuccessionPdu::Losses(pdu)) => self.machine.handle_loss_pdu(now(), &from, pdu),
             Some(SuccessionPdu::BreakTie { request, name, holder }) => {
                 let from = from.address().clone();
                 succession.handle_tie_request(&self.core, from, request, (name, holder));
@@ -312,7 +311,9 @@ impl Gossiper {
             Some(SuccessionPdu::TieResult { request, is_won }) => {
                 succession.handle_tie_result(request, is_won);
             }
-            None => tracing::debug!(peer = %from, "cannot decode a message about succession"),
+            Some(SuccessionPdu::Losses) | None => {
+                tracing::debug!(peer = %from, "unknown message about succession dropped");
+            }
         }
     }
 
@@ -374,6 +375,7 @@ impl Gossiper {
     /// Also applies the quarantines that are due.
     fn handle_timers(&mut self) {
         let now = self.wake();
+        self.report_dial_results();
         // The warning comes first, because a join attempt that is about to time out is more
         // informative than the next attempt.
         self.log_stalled_search(now);

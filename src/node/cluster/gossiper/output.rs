@@ -12,9 +12,8 @@ use crate::membership::gossip::Gossip;
 use crate::membership::machine::{Phase, Transmit};
 use crate::membership::member::MemberStatus;
 use crate::membership::pdu::{self, MembershipPdu};
-use crate::membership::succession_pdu::SuccessionPdu;
 use crate::node::clock::now;
-use crate::node::cluster::succession;
+use crate::node::cluster::redial::Redial;
 use crate::node::cluster::view::{EventSummary, OwnMembership, downed_member};
 use crate::node::observers::log_error;
 use crate::node::shutdown;
@@ -33,9 +32,6 @@ impl Gossiper {
         while let Some(transmit) = self.machine.poll_transmit() {
             self.transmit(&transmit);
         }
-        while let Some((to, pdu)) = self.machine.poll_loss_pdu() {
-            succession::send(&self.core, &to, &SuccessionPdu::Losses(pdu));
-        }
         if self.machine.poll_futile_order()
             && self
                 .channels
@@ -51,8 +47,8 @@ impl Gossiper {
         // then continues, and waits only for the writes that have started.
         if let Some(leases) = &mut self.database_leases {
             leases.release_if_last(&self.machine);
-        } else if self.formation_guard.release_if_last(&self.core, &self.machine) {
-            self.failover.release_anchor();
+        } else {
+            self.formation_guard.release_if_last(&self.core, &self.machine);
         }
         let events: Vec<ClusterEvent> = std::iter::from_fn(|| self.machine.poll_event()).collect();
         self.publish(&events);
@@ -101,7 +97,10 @@ impl Gossiper {
                 }
                 // After a process pause, the accumulated link failures would cause a long backoff
                 // before the next dial.
-                if matches!(pdu, MembershipPdu::InitJoin { .. }) || self.machine.may_be_removed() {
+                let is_query = matches!(pdu, MembershipPdu::InitJoin { .. });
+                if is_query && self.machine.watched_seed() == Some(to) {
+                    Redial::handle_seed_query(&peer);
+                } else if is_query || self.machine.may_be_removed() {
                     self.redial.handle_query(now(), &peer);
                 }
             }

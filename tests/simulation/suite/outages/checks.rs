@@ -21,8 +21,6 @@ use crate::suite::{HEALING_TIME, is_selected, logs};
 pub(super) async fn run(world: &World) -> Result<(), BoxError> {
     let _logs = logs::capture(world);
     let ledger = world.shared::<Ledger>();
-    ledger.entries().tolerates_strangers =
-        !matches!(Settings::of(world.seed()), Settings::Exclusive | Settings::Database);
     let mut tasks = JoinSet::new();
     tasks.spawn(watch_outsiders(world.clone()));
     for target in [Target::Counter(0), Target::QuickSingleton] {
@@ -110,7 +108,7 @@ fn check_independence(world: &World, ledger: &Ledger) {
     let harmless = Faults::GROUP_OUTAGES | Faults::OUTSIDERS;
     let (target, gap) = ledger.longest_gap();
     if harmless.contains(world.scenario().faults())
-        && !matches!(Settings::of(world.seed()), Settings::Exclusive | Settings::Database)
+        && Settings::of(world.seed()) == Settings::OneWithoutFailover
         && gap > RECONNECT_TIME
     {
         ledger.violate(Property::Independence, format!("{target:?} did not answer for {gap:?}"));

@@ -14,7 +14,6 @@ use super::{HEALING_TIME, application, logs};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Settings {
     Default,
-    Exclusive,
     /// The hosts have only the URL of their database.
     Database,
     NamedDataCentre,
@@ -27,7 +26,7 @@ fn cluster_serves_while_faults_last() {
     run(Seeds::from_environment(FAULT_GROUPS as u64).range());
 }
 
-/// In these seeds, a joiner knows of no loss, only young members or only a joiner reach the
+/// In these seeds, a joiner is new to a partition, only young members or only a joiner reach the
 /// database, an outsider reconnects first, a named data centre loses its first seed, and the only
 /// node with the database reaches only part of the cluster.
 #[test]
@@ -71,7 +70,6 @@ fn simulation(faults: Faults) -> Simulation {
     simulation.configure(|builder, world| {
         Ok(match Settings::of(world.seed()) {
             _ if world.host().is_none_or(|host| world.outsiders().contains(&host)) => builder,
-            Settings::Exclusive => builder.setting("failover.exclusive", "true")?,
             Settings::NamedDataCentre => builder.data_centre("north"),
             Settings::OneWithoutFailover if world.host() == Some(1) => {
                 builder.setting("failover.enabled", "false")?
@@ -85,7 +83,6 @@ impl Settings {
     fn of(seed: u64) -> Self {
         match seed / FAULT_GROUPS as u64 % 10 {
             0 | 7 => Self::Database,
-            2 | 6 => Self::Exclusive,
             4 => Self::NamedDataCentre,
             8 => Self::OneWithoutFailover,
             _ => Self::Default,

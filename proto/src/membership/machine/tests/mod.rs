@@ -1,7 +1,6 @@
 //! Test harness: runs several membership machines in virtual time. Each PDU arrives either
 //! immediately or never.
 
-mod absent_seeds;
 mod authorization;
 mod cluster_merge;
 mod data_centres;

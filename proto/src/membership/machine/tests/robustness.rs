@@ -176,22 +176,6 @@ fn members_that_take_turns_to_report_this_node_as_unknown_are_all_given_up() {
     assert!(unaware.iter().all(|member| !machine.gossip.reachability().is_reachable(member)));
 }
 
-#[test]
-fn node_that_has_asked_to_join_is_a_possible_successor_until_it_has_joined() {
-    let mut sim = Simulation::new();
-    sim.launch(1, settings(), Profile::default(), Box::new(KeepMajority::default()));
-    sim.node(1).offer_failover();
-    sim.join(1, &[1]).unwrap();
-    sim.run(5);
-    assert!(!sim.nodes[&1].may_be_succeeded(sim.now));
-    sim.drop_next = Some(|pdu| matches!(pdu, MembershipPdu::InitJoinAck { .. }));
-    sim.start(2, &[1]);
-    assert!(sim.nodes[&1].may_be_succeeded(sim.now));
-    sim.run(20);
-    sim.assert_converged(&[1, 2]);
-    assert!(!sim.nodes[&1].may_be_succeeded(sim.now));
-}
-
 /// Beside a member with 32 roles, nodes of version 06f4296f let the lowest address win a tie.
 #[test]
 fn oldest_member_alone_does_not_win_tie_beside_overfull_profile() {
