@@ -3,7 +3,8 @@
 //! `builds.py` sets the configuration option `released`.
 //!
 //! The first argument selects the mode. Each node prints its address, and runs until its standard
-//! input closes.
+//! input closes. Nodes on `tcp://` allow plaintext, because the released version cannot prove the
+//! secret of its user.
 //!
 //! - Without arguments, the node waits for the command line to make the node join a cluster.
 //! - `--no-admin SEED` joins through `SEED`, and refuses admin queries.
@@ -13,6 +14,8 @@
 //! - `--client [SEED]…` takes commands as a client of such hosts.
 //! - `--ledger-host URL` hosts the ledger, an application that uses many features together.
 //! - `--ledger-client URL NUMBER` puts load on the ledger. Each client needs its own number.
+//! - `--singleton BACKEND URL LOG SEED…` hosts a singleton that keeps writing to the file `LOG`.
+//! - `--members-file LOG FILE SEED…` does so without a backend. An empty `FILE` means no file.
 //! - `--database` runs a PostgreSQL server instead of a node, and prints its URL.
 #![expect(clippy::print_stdout, reason = "the script reads the address")]
 #![allow(unexpected_cfgs, reason = "`builds.py` sets `released`")]
@@ -21,8 +24,12 @@
 mod evolving;
 #[path = "node/ledger/mod.rs"]
 mod ledger;
+#[path = "node/members_file.rs"]
+mod members_file;
 #[path = "node/operated.rs"]
 mod operated;
+#[path = "node/singleton.rs"]
+mod singleton;
 #[path = "node/states.rs"]
 mod states;
 #[path = "node/storage.rs"]
@@ -42,6 +49,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
         [mode, url] if mode == "--ledger-host" => ledger::host::run(url).await,
         [mode, url, number] if mode == "--ledger-client" => {
             ledger::client::run(url, number.parse()?).await
+        }
+        [mode, backend, url, log, seeds @ ..] if mode == "--singleton" => {
+            singleton::run(backend, url, log, seeds).await
+        }
+        [mode, log, file, seeds @ ..] if mode == "--members-file" => {
+            members_file::run(log, file, seeds).await
         }
         [mode, seeds @ ..] if mode == "--client" => storage::run_client(seeds).await,
         #[cfg(all(feature = "testkit", unix))]

@@ -18,14 +18,17 @@ import sys
 from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Protocol
 
 from builds import build_new, build_release
 from layouts import LayoutsScenario
 from ledger import LedgerScenario
 from load import LoadScenario
+from members_files import MembersFilesScenario
 from processes import ENVIRONMENT, TIMEOUT, CheckError, Node, Version, eventually, start, stop
 from rollout import RolloutScenario
+from singleton import SingletonScenario
 from states import StatesScenario
 from storage import CollectionsScenario, RollbackScenario, StorageScenario, request, require_equal
 
@@ -45,6 +48,9 @@ DATABASE_SCENARIOS: list[Callable[[Version, Version, str, ExitStack], Runnable]]
     StatesScenario,
     LoadScenario,
     LedgerScenario,
+    partial(SingletonScenario, "false"),
+    partial(SingletonScenario, "true"),
+    partial(SingletonScenario, "url"),
 ]
 
 # Exit codes of the command line.
@@ -306,6 +312,8 @@ def run_scenarios(old: Version, new: Version) -> None:
     for own, other in ((old, new), (new, old)):
         with ExitStack() as cleanup:
             Scenario(own, other, cleanup).run()
+    with ExitStack() as cleanup:
+        MembersFilesScenario(old, new, cleanup).run()
     for scenario in DATABASE_SCENARIOS:
         with ExitStack() as cleanup:
             url = start(new, cleanup, "--database").address
