@@ -22,6 +22,11 @@ pub(crate) fn fill_random(bytes: &mut [u8]) -> io::Result<()> {
         run.fill(bytes);
         return Ok(());
     }
+    fill_from_system(bytes)
+}
+
+/// Fills `bytes` with random data from the operating system, for a secret that outlives a run.
+pub(crate) fn fill_from_system(bytes: &mut [u8]) -> io::Result<()> {
     getrandom::fill(bytes).map_err(io::Error::other)
 }
 

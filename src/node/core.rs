@@ -31,10 +31,10 @@ use crate::node::observers::Observers;
 use crate::node::peer::table::PeerTable;
 use crate::node::peer::{Peer, recv_window};
 use crate::node::schedule::timer_slack::TimerSlack;
+use crate::node::secrets::Secrets;
 use crate::node::tasks::Tasks;
 use crate::node::type_map::TypeMap;
 use crate::path::ActorPath;
-use crate::secret::SharedSecret;
 use crate::settings::Settings;
 use crate::transport::{PlaintextPolicy, Privacy, Transport};
 
@@ -49,8 +49,8 @@ pub(crate) struct Core {
     /// Whether to compress frames for peers that also enable compression.
     #[cfg(feature = "lz4")]
     pub(crate) compression: bool,
-    /// The shared secret that peers must know in order to connect.
-    pub(crate) secret: Option<SharedSecret>,
+    /// The secrets with which this node admits its peers.
+    pub(crate) secrets: Secrets,
     pub(crate) registry: CodecRegistry,
     pub(crate) transports: HashMap<&'static str, Arc<dyn Transport>>,
     /// The policy for which hosts this node may dial without encryption.
@@ -100,7 +100,7 @@ pub(crate) struct CoreParts {
     pub(crate) entropy: Entropy,
     pub(crate) clock: WallClock,
     pub(crate) settings: Settings,
-    pub(crate) secret: Option<SharedSecret>,
+    pub(crate) secrets: Secrets,
     #[cfg(feature = "lz4")]
     pub(crate) compression: bool,
     pub(crate) registry: CodecRegistry,
@@ -132,7 +132,7 @@ impl Core {
             entropy: parts.entropy,
             clock: parts.clock,
             settings: parts.settings,
-            secret: parts.secret,
+            secrets: parts.secrets,
             #[cfg(feature = "lz4")]
             compression: parts.compression,
             registry,

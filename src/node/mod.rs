@@ -27,6 +27,7 @@ pub(crate) mod peer;
 mod remote_ref;
 mod restarting;
 pub(crate) mod schedule;
+mod secrets;
 mod shutdown;
 #[cfg(feature = "signal")]
 mod signals;

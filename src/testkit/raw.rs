@@ -93,6 +93,7 @@ impl RawPeer {
     }
 
     /// Completes a valid handshake as the dialer. Afterwards, tells can pass in both directions.
+    /// The peer proves no secret, so a node on `tcp://` needs `allow_plaintext`.
     ///
     /// # Panics
     /// Panics if the node refuses the handshake.

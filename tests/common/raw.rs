@@ -285,7 +285,9 @@ impl RawLink {
         let (kind, body) = self.next().await.expect("a Hello");
         assert_eq!(kind, FrameKind::HELLO);
         let (prefix, body) = HelloPrefix::parse(&body).expect("a prefix");
-        assert_eq!((prefix.min_version, prefix.max_version), (1, 1));
+        // A node offers the secret of its user, if that exists, only in plaintext.
+        let max_version = if self.node.scheme() == "tcp" { 2 } else { 1 };
+        assert!(prefix.min_version == 1 && prefix.max_version <= max_version, "{prefix:?}");
         decode(body)
     }
 
@@ -441,7 +443,8 @@ pub(crate) fn builder() -> NodeBuilder {
         "tls" => builder.transport(tellwire::transport::Tls::new(identity())),
         #[cfg(feature = "quic")]
         "quic" => builder.transport(tellwire::transport::Quic::new(identity())),
-        _ => builder,
+        // A raw client proves no secret.
+        _ => builder.allow_plaintext(),
     }
 }
 

@@ -69,6 +69,7 @@ const LAYERS: &[(&str, u8)] = &[
 const NODE_LAYERS: &[(&str, u8)] = &[
     ("clock", 0),
     ("type_map", 0),
+    ("secrets", 0),
     ("error", 0),
     ("diagnostics", 1),
     ("gate", 1),

@@ -42,7 +42,8 @@ class Received:
     label: str
 
 
-node = tellwire.Node("Mixed", seeds=SEEDS, client=STORE == "client")
+# The released version cannot prove the secret of its user.
+node = tellwire.Node("Mixed", seeds=SEEDS, client=STORE == "client", allow_plaintext=True)
 
 
 async def charge(pay: Pay) -> str:

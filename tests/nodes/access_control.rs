@@ -211,6 +211,31 @@ async fn actor_can_require_authenticated_senders() {
 }
 
 #[tokio::test]
+async fn secret_of_the_user_does_not_authenticate() {
+    let (ada, bob) = Net::Tcp.pair().await;
+    for node in [&ada, &bob] {
+        let actor = node.actor::<Double, _>("/user/double", double).accept::<Double>();
+        actor.only_from(Peers::Authenticated).spawn().unwrap();
+    }
+    assert_eq!(ask(&bob, &ada).await, Err(AskError::Failed(Reason::NotAccepted)));
+    assert_eq!(ask(&ada, &bob).await, Err(AskError::Failed(Reason::NotAccepted)));
+}
+
+#[tokio::test]
+async fn optional_secret_is_no_mismatch_for_nodes_without_a_secret() {
+    let optional = SharedSecret::new(SECRET).optional();
+    let ada = start(Net::Tcp.builder().shared_secret(optional)).await;
+    let dialler = start(Net::Tcp.builder()).await;
+    let dialled = start(Net::Tcp.builder()).await;
+    assert_eq!(ask(&dialler, &ada).await, Ok(Doubled(8)));
+    assert_eq!(ask(&ada, &dialled).await, Ok(Doubled(8)));
+    for node in [&ada, &dialler, &dialled] {
+        let problems = explained(node).await;
+        assert!(problems.iter().all(|problem| problem.code != Code::AuthSecretMismatch));
+    }
+}
+
+#[tokio::test]
 async fn former_member_is_refused_although_link_stays_up() {
     let net = Net::Tcp;
     for leaver in 0..2 {

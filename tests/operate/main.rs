@@ -36,6 +36,8 @@ mod tell;
 mod traces;
 mod troubleshooting;
 mod typed_input;
+#[cfg(unix)]
+mod user_secret;
 
 use std::process::Output;
 

@@ -678,7 +678,8 @@ async fn singleton_on_unreachable_host_adds_no_problem() {
 #[tokio::test]
 async fn peer_supplied_text_is_escaped() {
     let (log, _guard) = Log::start();
-    let node = node().await;
+    let node = Node::builder("Shop").listen(reserve_endpoint("tcp")).admin(Peers::Trusted);
+    let node = node.allow_plaintext().start().await.unwrap();
     let address = Net::Tcp.unused_address().address.endpoint().with_system("Shop").unwrap();
     let claimed = UniqueAddress::new(address, Uid::new(7));
     let mut guest = RawPeer::dial(&TcpTransport::new(), &node.address(), claimed).await.unwrap();

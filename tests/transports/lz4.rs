@@ -42,8 +42,8 @@ async fn frames_are_compressed_only_if_both_nodes_enable_it() {
 
 #[tokio::test]
 async fn malformed_compressed_frame_closes_link() {
-    let node =
-        Net::Tcp.builder_for_system(SYSTEM, "tcp://127.0.0.1:0").compress().start().await.unwrap();
+    let node = Net::Tcp.builder_for_system(SYSTEM, "tcp://127.0.0.1:0").allow_plaintext();
+    let node = node.compress().start().await.unwrap();
     let compressed = |length: u32, block: &[u8]| {
         frame(FrameKind::PACKED, &[&length.to_be_bytes()[..], block].concat())
     };

@@ -313,7 +313,14 @@ impl Credentials {
         let allowed = options.allow.as_deref().unwrap_or_default().split(',').map(str::trim);
         let identity =
             identity.map(|identity| identity.allow(allowed.filter(|name| !name.is_empty())));
-        let secret = options.secret_file.as_deref().map(read_secret).transpose()?;
+        let variable = std::env::var_os("TELLWIRE_SECRET_FILE")
+            .filter(|file| !file.to_string_lossy().trim().is_empty());
+        let secret = match (&options.secret_file, variable) {
+            (Some(file), _) => Some(read_secret(file)?),
+            // The variable also moves the user's secret, which not every node has.
+            (None, Some(file)) => Some(read_secret(file.as_ref())?.optional()),
+            (None, None) => None,
+        };
         Ok(Self { transports: Transports::new(identity.map(Tls::new)), secret })
     }
 

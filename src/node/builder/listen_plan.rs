@@ -104,6 +104,19 @@ impl ListenPlan {
         })
     }
 
+    /// Returns whether the node listens in plaintext, and is not meant to be open to everyone.
+    pub(super) fn has_private_listener(&self) -> bool {
+        // `bind` reports an invalid configuration.
+        let transports = self.transports_by_scheme().unwrap_or_default();
+        let is_plaintext = |text: &String| {
+            let endpoint = with_scheme(&tidy(text), self.default_scheme()).parse::<Endpoint>();
+            let transport = endpoint.ok().and_then(|endpoint| transports.get(endpoint.scheme()));
+            transport.is_some_and(|transport| transport.privacy() == Privacy::Plaintext)
+        };
+        self.plaintext != PlaintextPolicy::Anywhere
+            && self.listen.iter().chain(&self.additional).any(is_plaintext)
+    }
+
     /// Returns the default scheme, for endpoints without a scheme.
     pub(super) fn default_scheme(&self) -> &'static str {
         self.transports.first().map_or("tcp", |transport| transport.scheme())

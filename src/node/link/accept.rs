@@ -27,6 +27,7 @@ use crate::node::core::Core;
 use crate::node::error::ResolveError;
 use crate::node::fd_limit::{cap_to_fd_limit, must_refuse_client};
 use crate::node::link::identity_check::IdentityConflict;
+use crate::node::link::proof::Arrival;
 use crate::node::link::{MAX_HANDSHAKE_FRAME_BYTES, outdated, proof};
 use crate::node::observers::Counters;
 use crate::node::peer::Peer;
@@ -34,7 +35,9 @@ use crate::node::peer::input::{
     AcceptedLink, Input, LinkReader, LinkWriter, NewLink, SecretProof, check_names, truncated_names,
 };
 use crate::node::schedule::panics::unless_it_panics;
-use crate::transport::{Link, LinkError, Listener, PeerNames, TransportError, with_causes};
+use crate::transport::{
+    Link, LinkError, Listener, PeerNames, Privacy, TransportError, with_causes,
+};
 use crate::wire::FrameDecoder;
 
 /// Creates the pool of handshake slots that all listeners of a node share.
@@ -54,6 +57,7 @@ pub(crate) async fn run(
 ) {
     let closing = core.tasks.closing.clone();
     let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
+    let is_plaintext = core.privacy(listener.endpoint().scheme()) == Some(Privacy::Plaintext);
     // The time of the last accept error, for as long as the problem is active.
     let mut failed_at = None;
     loop {
@@ -71,7 +75,8 @@ pub(crate) async fn run(
         match accepted.unwrap_or_else(|| Err(TransportError::Accept { source: source() })) {
             Ok(link) => {
                 backoff.reset();
-                admit(&core, &handshakes, link);
+                let arrival = Arrival { is_plaintext, is_local: link.is_local() };
+                admit(&core, &handshakes, link, arrival);
                 // Let an evicted handshake close its link before more links are accepted.
                 tokio::task::yield_now().await;
             }
@@ -88,25 +93,25 @@ pub(crate) async fn run(
 }
 
 /// Starts the handshake of a link, unless too many handshakes are in progress.
-fn admit(core: &Arc<Core>, handshakes: &Arc<ConnectionSlots>, link: Link) {
+fn admit(core: &Arc<Core>, handshakes: &Arc<ConnectionSlots>, link: Link, arrival: Arrival) {
     let Some(slot) = handshakes.acquire(host_of(link.remote())) else {
         Counters::add(&core.observers.counters.handshakes_refused, 1);
         return;
     };
-    let task = handshake(Arc::clone(core), link, slot);
+    let task = handshake(Arc::clone(core), link, arrival, slot);
     core.tasks.spawn(task);
 }
 
-async fn handshake(core: Arc<Core>, mut link: Link, slot: ConnectionSlot) {
+async fn handshake(core: Arc<Core>, mut link: Link, arrival: Arrival, slot: ConnectionSlot) {
     let remote = link.remote().to_owned();
     let peer_names = link.peer_names().cloned();
-    let is_local = link.is_local();
     let bulk = link.take_bulk_stream();
     let (mut reader, mut writer) = link.split();
     let mut decoder = FrameDecoder::new(MAX_HANDSHAKE_FRAME_BYTES);
     let limit = core.settings.association.handshake_timeout;
+    let names = peer_names.as_ref();
     let reading =
-        read_and_verify_hello(&core, peer_names.as_ref(), &mut reader, &mut writer, &mut decoder);
+        read_and_verify_hello(&core, arrival, names, &mut reader, &mut writer, &mut decoder);
     let result = tokio::select! { biased;
         result = tokio::time::timeout(limit, reading) => {
             result.unwrap_or(Err(HelloError::Timeout(limit)))
@@ -142,7 +147,7 @@ async fn handshake(core: Arc<Core>, mut link: Link, slot: ConnectionSlot) {
                 peer_names,
                 secret_proof: secret_check,
                 remote_host,
-                is_local,
+                is_local: arrival.is_local,
             };
             hand_over(core, AcceptedLink { hello, existing_uid: linked_uid, link: new_link }).await;
         }
@@ -157,7 +162,11 @@ async fn handshake(core: Arc<Core>, mut link: Link, slot: ConnectionSlot) {
                 );
                 return send_refusal(&core, &mut writer, refusal).await;
             }
-            refuse(&core, &mut writer, &hello, &remote, refusal).await;
+            let mut error = refusal.error(refusal.to_string());
+            if error.code() == Code::AuthFailed && arrival.needs_user_secret(&core) {
+                error = core.secrets.name_file(error);
+            }
+            refuse(&core, &mut writer, &hello, &remote, refusal, error).await;
         }
         Err(HelloError::Silent) => {
             tracing::trace!(remote, "connection closed before the handshake started")
@@ -181,6 +190,7 @@ async fn handshake(core: Arc<Core>, mut link: Link, slot: ConnectionSlot) {
 /// secret exchange, or with the reason for a refusal.
 async fn read_and_verify_hello(
     core: &Core,
+    arrival: Arrival,
     names: Option<&PeerNames>,
     reader: &mut LinkReader,
     writer: &mut LinkWriter,
@@ -189,7 +199,8 @@ async fn read_and_verify_hello(
     let (versions, hello) = read_hello(reader, decoder).await?;
     let checked = match check_hello(core, &hello, names) {
         Ok(()) => {
-            let exchanged = proof::exchange(core, versions, &hello, reader, writer, decoder).await;
+            let exchanged =
+                proof::exchange(core, arrival, versions, &hello, reader, writer, decoder).await;
             // A dialler that only checks this node's identity disconnects after the challenge,
             // which is not an error.
             exchanged

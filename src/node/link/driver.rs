@@ -292,8 +292,10 @@ impl Driver {
     /// not proved that it knows the shared secret.
     fn refuse_impostor(&self, link: LinkId, pdu: ControlPdu) -> ControlPdu {
         let ControlPdu::Welcome(welcome) = &pdu else { return pdu };
-        let checked =
-            self.links.get(&link).map(|link| link.authenticate(&self.core, &welcome.from));
+        let checked = self
+            .links
+            .get(&link)
+            .map(|link| link.authenticate(&self.core, &self.peer, &welcome.from));
         if let Some(Err(refusal)) = checked {
             let refuse = ControlPdu::Refuse(refusal);
             self.push_control(link, &refuse);
@@ -377,7 +379,9 @@ impl Driver {
         match action {
             Action::Dial { link, timeout } => self.dial(link, timeout),
             Action::Greet { link, hello } => {
-                let versions = frame::versions(self.core.secret.is_some());
+                let has_secret =
+                    |link: &LinkHandle| !link.offered_secrets(&self.core, &self.peer).is_empty();
+                let versions = frame::versions(self.links.get(&link).is_some_and(has_secret));
                 self.push(link, |out| frame::encode_hello(&hello, versions, out));
             }
             Action::Transmit { link, pdu } => self.transmit(link, pdu),
@@ -562,7 +566,13 @@ impl Driver {
         }
     }
 
-    fn give_up(&self, reason: Reason, message: String) {
+    fn give_up(&self, reason: Reason, mut message: String) {
+        let may_be_user_secret = reason == Reason::HandshakeRefused
+            && self.core.may_need_user_secret(&self.peer.address)
+            && self.peer.view().failure.auth_failed;
+        if let Some(hint) = may_be_user_secret.then(|| self.core.secrets.hint()).flatten() {
+            message = format!("{message}; {hint}");
+        }
         self.core.losses.discard(&self.peer, reason, &message);
         // Frames written to a stopping peer are settled in `settle_after_goodbye`, once the writer
         // has ended.

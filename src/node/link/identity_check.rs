@@ -29,6 +29,7 @@ use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::peer::Peer;
 use crate::node::peer::input::{LinkWriter, check_names};
+use crate::node::secrets::LinkSecrets;
 use crate::secret::ProofPdu;
 use crate::transport::{Link, LinkError, LinkErrorKind, Privacy, classify};
 use crate::wire::FrameDecoder;
@@ -347,19 +348,21 @@ impl Core {
     pub(super) async fn send_hello(
         &self,
         address: &Address,
+        secrets: LinkSecrets<'_>,
         writer: &mut LinkWriter,
     ) -> Result<(), LinkError> {
         let hello = self.identity().hello(address.clone(), None);
         let mut out = Vec::new();
-        frame::encode_hello(&hello, frame::versions(self.secret.is_some()), &mut out)?;
+        frame::encode_hello(&hello, frame::versions(!secrets.is_empty()), &mut out)?;
         writer.write_all(&out).await.map_err(|error| classify(&error))?;
         writer.flush().await.map_err(|error| classify(&error))
     }
 
     async fn identify_peer(&self, link: Link, address: &Address) -> Result<ProbeResult, LinkError> {
         let names = link.peer_names().cloned();
+        let secrets = self.offered_secrets(address, names.as_ref(), link.is_local());
         let (mut reader, mut writer) = link.split();
-        self.send_hello(address, &mut writer).await?;
+        self.send_hello(address, secrets, &mut writer).await?;
         let mut decoder = FrameDecoder::new(MAX_HANDSHAKE_FRAME_BYTES);
         let answer = read_frame(&mut reader, &mut decoder, |frame| match frame {
             ClusterFrame::Control(ControlPdu::Welcome(welcome)) => {

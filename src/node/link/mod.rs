@@ -48,6 +48,7 @@ use crate::node::link::read_half::ReadHalf;
 use crate::node::peer::Peer;
 use crate::node::peer::input::{Input, NewLink, check_names};
 use crate::node::schedule::cork::Cork;
+use crate::node::secrets::LinkSecrets;
 use crate::transport::{LinkError, PeerNames, classify};
 
 /// The driver's handle to a link.
@@ -89,8 +90,10 @@ struct LinkControl {
     compression: AtomicBool,
     /// Whether the peer reads the link's bulk stream.
     peer_reads_bulk: AtomicBool,
-    /// Whether the peer has a shared secret, as shown by requesting or providing a proof.
+    /// Whether both nodes have a shared secret. Matters only while the peer is not authenticated.
     has_secret: AtomicBool,
+    /// Whether the peer has proved that it knows the secret of this node's user.
+    is_same_user: AtomicBool,
     /// The peer's incarnation, once the peer has proved that it knows the shared secret.
     authenticated_peer: OnceLock<UniqueAddress>,
     /// The time at which the peer's certificate was found to be no longer valid.
@@ -114,6 +117,7 @@ struct LinkContext {
     closing: CancellationToken,
     peer_names: Option<PeerNames>,
     is_dialled: bool,
+    is_local: bool,
 }
 
 impl LinkHandle {
@@ -152,6 +156,7 @@ impl LinkHandle {
             closing: closing.clone(),
             peer_names: peer_names.clone(),
             is_dialled,
+            is_local,
         };
         let writing = writer::write(context.clone(), (writer, bulk_writer), has_written);
         let read_half = ReadHalf::new(reader, bulk_reader, decoder, handshake);
@@ -191,10 +196,28 @@ impl LinkHandle {
     }
 
     /// Verifies that the accepting node is entitled to the address that it claims, by certificate
-    /// and by shared secret.
-    pub(crate) fn authenticate(&self, core: &Core, claimed: &UniqueAddress) -> Result<(), Refusal> {
+    /// and by secret.
+    pub(crate) fn authenticate(
+        &self,
+        core: &Core,
+        peer: &Peer,
+        claimed: &UniqueAddress,
+    ) -> Result<(), Refusal> {
         check_names(self.peer_names.as_ref(), claimed.address())?;
+        // Otherwise another user could take the port of a stopped member, and with it the member's
+        // rights.
+        let needs_user_secret = core.secrets.is_user_required()
+            && self.offered_secrets(core, peer).user.is_some()
+            && peer.view().identity.was_same_user;
+        if needs_user_secret && !self.shared.is_same_user() {
+            return Err(Refusal::OtherSecret);
+        }
         self.shared.check_proof(core, claimed)
+    }
+
+    /// Returns the secrets that this node offers on the link, which it has dialled.
+    fn offered_secrets<'a>(&self, core: &'a Core, peer: &Peer) -> LinkSecrets<'a> {
+        core.offered_secrets(&peer.address, self.peer_names.as_ref(), self.is_local)
     }
 
     /// Returns whether the peer has presented a certificate or has proved that it knows the shared

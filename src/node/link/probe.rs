@@ -18,6 +18,7 @@ use crate::frame::{ClusterFrame, FrameFault};
 use crate::node::core::Core;
 use crate::node::diagnostics::HandshakeFailure;
 use crate::node::peer::input::check_names;
+use crate::node::secrets::END_OF_SHARED;
 use crate::secret::ProofPdu;
 use crate::transport::{Link, LinkError};
 use crate::wire::FrameDecoder;
@@ -53,13 +54,13 @@ impl Core {
 
     async fn try_handshake_on(&self, link: Link, address: &Address) -> Result<(), LinkError> {
         let names = link.peer_names().cloned();
+        let secrets = self.offered_secrets(address, names.as_ref(), link.is_local());
         let (mut reader, mut writer) = link.split();
-        self.send_hello(address, &mut writer).await?;
+        self.send_hello(address, secrets, &mut writer).await?;
         let mut decoder = FrameDecoder::new(MAX_HANDSHAKE_FRAME_BYTES);
         // The refusal that applies unless the acceptor sends more. The probe only checks that a
         // proof arrives; the real link verifies the proof.
-        let mut missing_proof =
-            self.secret.as_ref().filter(|secret| !secret.is_optional).map(|_| Refusal::NoSecret);
+        let mut missing_proof = self.secrets.is_shared_required().then_some(Refusal::NoSecret);
         let refusal = loop {
             let reply = read_frame(&mut reader, &mut decoder, |frame| match frame {
                 ClusterFrame::Proof(pdu) => Ok(HandshakeReply::Proof(pdu)),
@@ -73,9 +74,12 @@ impl Core {
             });
             match reply.await? {
                 HandshakeReply::Proof(ProofPdu::Challenge { from, number }) => {
-                    let (_, pdu) = answer_challenge(self, address, from, number)?;
+                    let (_, pdu) = answer_challenge(self, secrets, address, from, number)?;
                     write_proof(&pdu, &mut writer).await?;
                     missing_proof = missing_proof.and(Some(Refusal::OtherSecret));
+                }
+                HandshakeReply::Proof(ProofPdu::Proof { code: END_OF_SHARED }) => {
+                    missing_proof = missing_proof.and(Some(Refusal::NoSecret));
                 }
                 HandshakeReply::Proof(_) => missing_proof = None,
                 HandshakeReply::Welcome(welcome) => {
@@ -95,7 +99,8 @@ impl Core {
             }
         };
         drop(writer.shutdown().await);
-        refusal.map_or(Ok(()), |refusal| Err(refusal.to_error(address, self.address())))
+        let Some(refusal) = refusal else { return Ok(()) };
+        Err(self.explain_dial_error(address, refusal.to_error(address, self.address())))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Challenge-response authentication with a [shared secret](crate::SharedSecret).
+//! Challenge-response authentication with the node's [secrets](crate::node::secrets).
 //!
 //! The exchange follows the `Hello`. This module implements both the acceptor's side and the
 //! dialler's side.
@@ -12,27 +12,52 @@ use super::{LinkContext, LinkControl};
 use crate::address::{Address, UniqueAddress};
 use crate::association::control::{Hello, Refusal};
 use crate::deterministic::fill_random;
+use crate::diagnostic::Code;
 use crate::frame::{self, ClusterFrame, FrameFault};
 use crate::node::core::Core;
 use crate::node::peer::input::{LinkReader, LinkWriter, SecretProof};
-use crate::secret::{Greeting, Number, ProofPdu, Side, VERSION_WITH_PROOFS};
+use crate::node::secrets::{END_OF_SHARED, LinkSecrets, Proved, Verdict};
+use crate::secret::{Greeting, Number, ProofPdu, SharedSecret, Side, VERSION_WITH_PROOFS};
+use crate::transport::{LinkError, PeerNames, Privacy, is_loopback};
 use crate::wire::{FrameDecoder, HelloPrefix};
+
+/// How a link has reached this node.
+#[derive(Clone, Copy)]
+pub(super) struct Arrival {
+    /// Whether the listener is in plaintext.
+    pub(super) is_plaintext: bool,
+    /// Whether the dialler is known to be on this machine.
+    pub(super) is_local: bool,
+}
+
+impl Arrival {
+    /// Returns whether the dialler must prove the user's secret.
+    pub(super) fn needs_user_secret(self, core: &Core) -> bool {
+        self.is_plaintext && core.secrets.is_user_required()
+    }
+}
 
 /// Runs the acceptor's side of the exchange: challenges the dialler, verifies the dialler's proof,
 /// and sends this node's own proof.
 pub(super) async fn exchange(
     core: &Core,
+    arrival: Arrival,
     versions: HelloPrefix,
     hello: &Hello,
     reader: &mut LinkReader,
     writer: &mut LinkWriter,
     decoder: &mut FrameDecoder,
 ) -> Result<Result<SecretProof, Refusal>, HelloError> {
-    let Some(secret) = &core.secret else { return Ok(Ok(SecretProof::Absent)) };
-    let refuse =
-        |refusal, secret_check| if secret.is_optional { Ok(secret_check) } else { Err(refusal) };
+    let needs_user_secret = arrival.needs_user_secret(core);
+    let is_required = needs_user_secret || core.secrets.is_shared_required();
     if versions.max_version < VERSION_WITH_PROOFS {
-        return Ok(refuse(Refusal::NoSecret, SecretProof::Absent));
+        return Ok(if is_required { Err(Refusal::NoSecret) } else { Ok(SecretProof::Absent) });
+    }
+    // An open listener proves the user's secret too, so that a dialler of the same user trusts it.
+    let is_local = arrival.is_local || is_loopback(hello.from.address().host());
+    let secrets = core.secrets.for_link(needs_user_secret || arrival.is_plaintext && is_local);
+    if secrets.is_empty() {
+        return Ok(Ok(SecretProof::Absent));
     }
     let acceptor = core.local();
     let own_nonce = random_nonce()?;
@@ -46,13 +71,18 @@ pub(super) async fn exchange(
     let dialler = hello.from.clone();
     let nonces = (own_nonce, nonce);
     let greeting = Greeting { dialler, acceptor, versions, numbers: nonces };
-    let Some(known) = secret.proved(Side::Dialler, &greeting, &codes) else {
-        return Ok(refuse(Refusal::OtherSecret, SecretProof::Mismatch));
+    let Verdict { proved, has_shared, reply } = secrets.verify(&greeting, &codes);
+    let proof = match proved {
+        Proved::Shared => SecretProof::Verified(greeting.dialler),
+        Proved::Nothing if is_required => return Ok(Err(secrets.refusal(has_shared))),
+        _ if has_shared && secrets.shared.is_some() => SecretProof::Mismatch,
+        Proved::User => SecretProof::SameUser,
+        Proved::Nothing => SecretProof::Absent,
     };
-    for code in known.codes(Side::Acceptor, &greeting) {
+    for code in reply {
         write_proof(&ProofPdu::Proof { code }, writer).await?;
     }
-    Ok(Ok(SecretProof::Verified(greeting.dialler)))
+    Ok(Ok(proof))
 }
 
 pub(super) async fn write_proof(pdu: &ProofPdu, writer: &mut LinkWriter) -> Result<(), HelloError> {
@@ -62,33 +92,72 @@ pub(super) async fn write_proof(pdu: &ProofPdu, writer: &mut LinkWriter) -> Resu
     Ok(writer.flush().await?)
 }
 
+impl Core {
+    /// Returns the secrets that this node offers on a link that it has dialled to `to`.
+    ///
+    /// The link decides whether it is in plaintext, because a transport may reach an encrypted
+    /// address through the node's additional endpoint.
+    pub(super) fn offered_secrets(
+        &self,
+        to: &Address,
+        names: Option<&PeerNames>,
+        is_local: bool,
+    ) -> LinkSecrets<'_> {
+        let is_plaintext = names.is_none() && self.privacy(to.scheme()) != Some(Privacy::Local);
+        self.secrets.for_link(is_plaintext && (is_local || is_loopback(to.host())))
+    }
+
+    /// Returns whether a refusal of credentials by `to` may be due to the user's secret.
+    pub(super) fn may_need_user_secret(&self, to: &Address) -> bool {
+        self.privacy(to.scheme()) == Some(Privacy::Plaintext) && is_loopback(to.host())
+    }
+
+    /// Adds the path of the user's secret to the error of a dial, if that secret may be the cause.
+    pub(super) fn explain_dial_error(&self, to: &Address, error: LinkError) -> LinkError {
+        if error.code() == Code::AuthFailed && self.may_need_user_secret(to) {
+            self.secrets.name_file(error)
+        } else {
+            error
+        }
+    }
+}
+
 /// The dialler's side of the exchange.
 #[derive(Default)]
 pub(super) struct DiallerExchange(Option<Greeting>);
 
 impl DiallerExchange {
     /// Handles a PDU from the acceptor: answers a challenge, or verifies a proof and records the
-    /// authenticated peer on the link.
+    /// result on the link.
     pub(super) fn handle_pdu(
         &mut self,
         context: &LinkContext,
         pdu: ProofPdu,
     ) -> Result<(), FrameFault> {
-        let LinkContext { core, peer, shared, .. } = context;
-        let secret = core.secret.as_ref().filter(|_| context.is_dialled);
-        let secret = secret.ok_or(FrameFault::OutOfTurn)?;
+        let LinkContext { core, peer, shared, peer_names, is_local, .. } = context;
+        if !context.is_dialled {
+            return Err(FrameFault::OutOfTurn);
+        }
+        let secrets = core.offered_secrets(&peer.address, peer_names.as_ref(), *is_local);
         match (pdu, &self.0) {
             (ProofPdu::Challenge { from, number: nonce }, None) => {
-                let (greeting, pdu) = answer_challenge(core, &peer.address, from, nonce)?;
+                let (greeting, pdu) = answer_challenge(core, secrets, &peer.address, from, nonce)?;
                 frame::encode_proof(&pdu, &mut shared.control.lock())?;
                 shared.cork.wake();
-                shared.has_secret.store(true, Ordering::Release);
+                shared.has_secret.store(secrets.shared.is_some(), Ordering::Release);
                 self.0 = Some(greeting);
                 Ok(())
             }
             (ProofPdu::Proof { code }, Some(greeting)) => {
-                if secret.proved(Side::Acceptor, greeting, &[code]).is_some() {
+                let is_proved = |secret: &SharedSecret| {
+                    secret.proved(Side::Acceptor, greeting, &[code]).is_some()
+                };
+                if code == END_OF_SHARED {
+                    shared.has_secret.store(false, Ordering::Release);
+                } else if secrets.shared.is_some_and(is_proved) {
                     shared.authenticated_peer.get_or_init(|| greeting.acceptor.clone());
+                } else if secrets.user.is_some_and(is_proved) {
+                    shared.is_same_user.store(true, Ordering::Release);
                 }
                 Ok(())
             }
@@ -100,44 +169,49 @@ impl DiallerExchange {
 /// Computes the answer to the challenge of the node that accepted a dial to `dialled`.
 pub(super) fn answer_challenge(
     core: &Core,
+    secrets: LinkSecrets<'_>,
     dialled: &Address,
     acceptor: UniqueAddress,
     peer_nonce: Number,
 ) -> Result<(Greeting, ProofPdu), FrameFault> {
     // Answer only if the acceptor names the dialled address, so that the proof is useless to any
     // other node.
-    let (Some(secret), true, Ok(own_nonce)) =
-        (&core.secret, acceptor.address() == dialled, random_nonce())
-    else {
+    if secrets.is_empty() || acceptor.address() != dialled {
         return Err(FrameFault::OutOfTurn);
-    };
+    }
+    let own_nonce = random_nonce().map_err(|_| FrameFault::OutOfTurn)?;
     let versions = frame::versions(true);
     let versions = (versions.min_version, versions.max_version);
     let greeting =
         Greeting { dialler: core.local(), acceptor, versions, numbers: (peer_nonce, own_nonce) };
-    let codes = secret.codes(Side::Dialler, &greeting);
+    let codes = secrets.answer(&greeting);
     Ok((greeting, ProofPdu::Answer { number: own_nonce, codes }))
 }
 
 impl LinkControl {
     /// Records the result of the exchange with an inbound dialler.
     pub(super) fn record_secret_check(&self, secret_check: SecretProof) {
-        self.has_secret.store(secret_check != SecretProof::Absent, Ordering::Release);
+        self.has_secret.store(secret_check == SecretProof::Mismatch, Ordering::Release);
+        self.is_same_user.store(secret_check == SecretProof::SameUser, Ordering::Release);
         if let SecretProof::Verified(peer) = secret_check {
             self.authenticated_peer.get_or_init(|| peer);
         }
     }
 
-    /// Returns whether both nodes have a secret, but the secrets differ.
+    /// Returns whether both nodes have a shared secret, but the secrets differ.
     pub(super) fn has_other_secret(&self) -> bool {
         self.has_secret.load(Ordering::Acquire) && self.authenticated_peer.get().is_none()
     }
 
-    /// Refuses the accepting node if a secret is required and the node has not proved that it knows
-    /// the secret.
+    /// Returns whether the peer has proved that it knows the secret of this node's user.
+    pub(super) fn is_same_user(&self) -> bool {
+        self.is_same_user.load(Ordering::Acquire)
+    }
+
+    /// Refuses the accepting node if a shared secret is required and the node has not proved that
+    /// it knows the secret.
     pub(super) fn check_proof(&self, core: &Core, from: &UniqueAddress) -> Result<(), Refusal> {
-        let is_required = core.secret.as_ref().is_some_and(|secret| !secret.is_optional);
-        if is_required && self.authenticated_peer.get() != Some(from) {
+        if core.secrets.is_shared_required() && self.authenticated_peer.get() != Some(from) {
             let has_other = self.has_secret.load(Ordering::Acquire);
             return Err(if has_other { Refusal::OtherSecret } else { Refusal::NoSecret });
         }

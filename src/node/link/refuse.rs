@@ -20,13 +20,14 @@ use crate::node::peer::Peer;
 use crate::node::peer::input::LinkWriter;
 use crate::transport::{LinkError, LinkErrorKind};
 
-/// Refuses a handshake: sends the reason to the dialler, and reports the failure as a local event.
+/// Refuses a handshake: sends the refusal to the dialler, and reports `error` as a local event.
 pub(super) async fn refuse(
     core: &Core,
     writer: &mut LinkWriter,
     hello: &Hello,
     remote: &str,
     refusal: Refusal,
+    error: LinkError,
 ) {
     let is_probe = match &refusal {
         Refusal::System { .. } => hello.from.address().system() == ASKING,
@@ -40,14 +41,15 @@ pub(super) async fn refuse(
         return send_refusal(core, writer, refusal).await;
     }
     let host = host_of(remote);
-    let mut failure = handshake_failure(core, hello, host, refusal.error(refusal.to_string()));
+    let mut failure = handshake_failure(core, hello, host, error);
     if refusal.is_about_proof() && is_spoofed(core, &hello.from, host).await {
         // The peer is not authenticated, so do not attribute the failure to the claimed address.
         failure.caller = Caller::Anonymous(host.to_owned());
         if failure.error.detail().is_none() {
             let claim = format!("the peer claims to be {}", hello.from.address());
-            failure.error = LinkError::new(refusal.error_kind(), format!("{refusal}; {claim}"))
-                .with_summary(refusal.to_string(), Some(claim));
+            let reason = failure.error.message().to_owned();
+            failure.error = LinkError::new(refusal.error_kind(), format!("{reason}; {claim}"))
+                .with_summary(reason, Some(claim));
         }
     }
     // If the peer's address has a host name, only the span shows where the connection came from.
@@ -65,7 +67,9 @@ pub(super) async fn refuse_identity(
     conflict: IdentityConflict,
 ) {
     if matches!(conflict, IdentityConflict::UidTaken | IdentityConflict::AddressTaken) {
-        return refuse(core, writer, hello, remote, conflict.refusal()).await;
+        let refusal = conflict.refusal();
+        let error = refusal.error(refusal.to_string());
+        return refuse(core, writer, hello, remote, refusal, error).await;
     }
     report_address_conflict(core, hello, remote, &conflict);
     send_refusal(core, writer, conflict.refusal()).await;

@@ -38,7 +38,7 @@ impl Reporter<'_> {
         let has_no_link =
             matches!(state, AssociationState::Backoff | AssociationState::Quarantined);
         if before == AssociationState::Handshaking && has_no_link {
-            self.failed(last_error);
+            self.failed(&self.core.explain_dial_error(&self.peer.address, last_error.clone()));
         }
     }
 
@@ -52,9 +52,13 @@ impl Reporter<'_> {
         view.identity.is_local = link.is_some_and(|link| link.is_local);
         view.link.remote_host = link.and_then(|link| link.remote_host.clone());
         let is_plaintext = |scheme: &str| self.core.privacy(scheme) == Some(Privacy::Plaintext);
+        let is_same_user = link.is_some_and(|link| link.shared.is_same_user());
+        view.identity.was_same_user |= is_same_user;
+        let could_dial_in = self.core.bound.iter().any(|endpoint| is_plaintext(endpoint.scheme()))
+            && (is_same_user || !self.core.secrets.is_user_required());
         view.link.is_outbound_plaintext = link.is_some_and(|link| link.is_dialled)
             && is_plaintext(node.address().scheme())
-            && !self.core.bound.iter().any(|endpoint| is_plaintext(endpoint.scheme()));
+            && !could_dial_in;
         if view.peer.replace(node.clone()).as_ref() != Some(node) {
             (view.link.short_lived_links, view.failure.denied_service) = (0, None);
         }
@@ -215,7 +219,7 @@ impl Reporter<'_> {
             // The peer has reached this node, so the error of the last dial is outdated.
             self.peer.view().failure.last_error = Some(quarantined_peer());
         }
-        self.report_refusal(Some(uid), refusal, refusal.to_string());
+        self.report_refusal(Some(uid), refusal, refusal.error(refusal.to_string()));
     }
 
     /// Reports that the peer has refused this node.
@@ -224,8 +228,10 @@ impl Reporter<'_> {
             self.event(|peer| NodeEvent::QuarantinedBy { peer });
         }
         let answering = self.answering_node(refusal);
-        let reason = refusal.of_peer(&self.peer.address, self.core.address());
-        let error = refusal.to_error(&self.peer.address, self.core.address());
+        let explain = |error| self.core.explain_dial_error(&self.peer.address, error);
+        let reason =
+            explain(refusal.error(refusal.of_peer(&self.peer.address, self.core.address())));
+        let error = explain(refusal.to_error(&self.peer.address, self.core.address()));
         let is_incompatible = matches!(refusal, Refusal::System { .. } | Refusal::Version { .. });
         {
             let mut view = self.peer.view();
@@ -244,8 +250,8 @@ impl Reporter<'_> {
         }
     }
 
-    fn report_refusal(&self, uid: Option<Uid>, cause: &Refusal, message: String) {
-        let failure = HandshakeFailure::of_peer(&self.peer.address, uid, cause.error(message));
+    fn report_refusal(&self, uid: Option<Uid>, cause: &Refusal, error: LinkError) {
+        let failure = HandshakeFailure::of_peer(&self.peer.address, uid, error);
         if cause.is_about_proof() {
             self.core.observers.handshake_alarm(failure);
         } else {

@@ -41,8 +41,9 @@ pub enum Peers {
     Local,
     /// Nodes that are members, authenticated, or on this machine.
     ///
-    /// If this node does not listen on `tcp://` but has dialed a peer over `tcp://`, being on this
-    /// machine is not sufficient, because any user of the machine could have bound the peer's port.
+    /// If this node has dialed a peer over `tcp://`, being on this machine is sufficient only if
+    /// the node's own `tcp://` listener would admit the peer, because any user of the machine could
+    /// have bound the peer's port.
     Trusted,
     /// Nodes whose certificate has any of these subject alternative names. A trailing `*` matches
     /// any suffix.

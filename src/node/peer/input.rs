@@ -83,7 +83,9 @@ pub(crate) enum SecretProof {
     Absent,
     /// The dialer has a different secret, and was admitted because this node's secret is optional.
     Mismatch,
-    /// The dialer with this address proved knowledge of the secret.
+    /// The dialer proved knowledge of the secret of this node's user.
+    SameUser,
+    /// The dialer with this address proved knowledge of the shared secret.
     Verified(UniqueAddress),
 }
 

@@ -37,8 +37,8 @@ pub(crate) struct LinkStatus {
     pub(crate) last_discovery_at: Option<Instant>,
     /// The IP address from which the peer dialed, if the link is inbound.
     pub(crate) remote_host: Option<String>,
-    /// Whether this node dialed the peer in plaintext but has no plaintext listener, so that the
-    /// peer could not have opened such a link itself.
+    /// Whether this node dialed the peer in plaintext but has no plaintext listener that admits the
+    /// peer, so that the peer could not have opened such a link itself.
     pub(crate) is_outbound_plaintext: bool,
     /// Whether the stopping peer has sent its final receive count. The peer has then answered every
     /// counted ask, and refused all uncounted messages.
@@ -69,6 +69,8 @@ pub(crate) struct PeerIdentity {
     pub(crate) dialled_as_client: bool,
     /// Whether the peer has presented a certificate or proved knowledge of the shared secret.
     pub(crate) is_authenticated: bool,
+    /// Whether any node at this address has proved the secret of this node's user.
+    pub(crate) was_same_user: bool,
     /// Whether the peer is known to be on this machine.
     pub(crate) is_local: bool,
     /// Whether the peer's shared secret differs from this node's secret, with both secrets being

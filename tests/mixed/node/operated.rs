@@ -31,7 +31,8 @@ pub(super) async fn run(seeds: &[String]) -> Result<(), Box<dyn Error>> {
     // A killed node must remain a member while the script examines the cluster.
     settings.downing.stable_after = StableAfter::Fixed(Duration::from_secs(600));
 
-    let builder = Node::builder("Mixed").listen(endpoint()).cluster_settings(settings);
+    let builder =
+        Node::builder("Mixed").listen(endpoint()).allow_plaintext().cluster_settings(settings);
     let builder = if seeds.is_empty() {
         builder.admin(Peers::Trusted).standalone()
     } else {

@@ -31,7 +31,7 @@ pub(super) fn run_database() -> Result<(), Box<dyn Error>> {
 /// Answers each command with one line, and shuts down gracefully when the input closes.
 pub(super) async fn run_host(url: &str, seeds: &[String]) -> Result<(), Box<dyn Error>> {
     let store = Store::connect(url).await?;
-    let builder = Node::builder("Mixed").listen(endpoint());
+    let builder = Node::builder("Mixed").listen(endpoint()).allow_plaintext();
     let node = builder.standalone().start().await?;
     let seed = seeds.first().map_or(Ok(node.address()), |seed| seed.parse())?;
     node.cluster().join([seed]).await?;

@@ -1,0 +1,150 @@
+//! The secrets with which a node admits its peers.
+//!
+//! - The shared secret applies to all links, and is required unless it is optional. A peer that
+//!   proves it is `Peers::Authenticated`.
+//! - The user's secret applies to plaintext links on this machine. A loopback listener without a
+//!   shared secret requires it, and all other nodes offer it.
+//!
+//! Both use the same exchange. A dialler sends the proofs of its shared secret, [`END_OF_SHARED`],
+//! and the proofs of its user's secret. An acceptor without a shared secret sends the marker after
+//! its proof. To a node that does not know the marker, it is a proof that does not match.
+
+mod user;
+
+use std::sync::OnceLock;
+
+use self::user::UserSecret;
+use crate::association::control::Refusal;
+use crate::secret::{Code, Greeting, SharedSecret, Side};
+use crate::transport::LinkError;
+
+/// The secrets of a node.
+pub(crate) struct Secrets {
+    shared: Option<SharedSecret>,
+    /// Set at the start if the secret is required. Otherwise the first link that can use the secret
+    /// reads it, because a listener may create the file after this node has started.
+    user: OnceLock<UserSecret>,
+    is_user_required: bool,
+}
+
+/// The secrets that apply to one link.
+#[derive(Clone, Copy)]
+pub(crate) struct LinkSecrets<'a> {
+    pub(crate) shared: Option<&'a SharedSecret>,
+    pub(crate) user: Option<&'a SharedSecret>,
+}
+
+/// What the answer of a dialler proves.
+pub(crate) enum Proved {
+    Shared,
+    User,
+    Nothing,
+}
+
+/// The acceptor's evaluation of a dialler's answer.
+pub(crate) struct Verdict {
+    pub(crate) proved: Proved,
+    /// Whether the dialler has a shared secret, which need not match.
+    pub(crate) has_shared: bool,
+    /// The acceptor's own proofs.
+    pub(crate) reply: Vec<Code>,
+}
+
+impl Secrets {
+    /// Returns the secrets of a node. `has_private_listener` is whether the node listens in
+    /// plaintext without `allow_plaintext`.
+    pub(crate) fn new(
+        shared: Option<SharedSecret>,
+        has_private_listener: bool,
+    ) -> Result<Self, String> {
+        let is_user_required = has_private_listener && shared.is_none();
+        let user =
+            if is_user_required { UserSecret::find_or_create()?.into() } else { OnceLock::new() };
+        Ok(Self { shared, user, is_user_required })
+    }
+
+    /// Returns whether every peer must know the shared secret.
+    pub(crate) fn is_shared_required(&self) -> bool {
+        self.shared.as_ref().is_some_and(|secret| !secret.is_optional)
+    }
+
+    /// Returns whether the plaintext listeners admit only peers that know the user's secret.
+    pub(crate) fn is_user_required(&self) -> bool {
+        self.is_user_required
+    }
+
+    /// Returns the secrets for a link. The user's secret applies only to plaintext on this machine.
+    pub(crate) fn for_link(&self, is_local_plaintext: bool) -> LinkSecrets<'_> {
+        let applies = is_local_plaintext && !self.is_shared_required();
+        let user = applies.then(|| self.user()).flatten();
+        LinkSecrets { shared: self.shared.as_ref(), user: user.map(|user| &user.secret) }
+    }
+
+    /// Adds the path of the user's secret to the error of a refused plaintext link on this machine.
+    pub(crate) fn name_file(&self, error: LinkError) -> LinkError {
+        let Some(hint) = self.hint() else { return error };
+        let message = format!("{}; {hint}", error.message());
+        let summary = format!("{}; {hint}", error.summary());
+        let detail = error.detail().map(str::to_owned);
+        error.with_message(message).with_summary(summary, detail)
+    }
+
+    /// Returns a text that names the path of the user's secret, unless the node never uses it.
+    pub(crate) fn hint(&self) -> Option<String> {
+        (!self.is_shared_required()).then(|| UserSecret::describe(self.user.get()))
+    }
+
+    fn user(&self) -> Option<&UserSecret> {
+        self.user.get().or_else(|| UserSecret::find().map(|found| self.user.get_or_init(|| found)))
+    }
+}
+
+impl LinkSecrets<'_> {
+    pub(crate) fn is_empty(self) -> bool {
+        self.shared.is_none() && self.user.is_none()
+    }
+
+    /// Returns the dialler's proofs.
+    pub(crate) fn answer(self, greeting: &Greeting) -> Vec<Code> {
+        let codes_of = |secret: &SharedSecret| secret.codes(Side::Dialler, greeting);
+        let mut codes = self.shared.map(codes_of).unwrap_or_default();
+        if let Some(user) = self.user {
+            codes.push(END_OF_SHARED);
+            codes.extend(codes_of(user));
+        }
+        codes
+    }
+
+    /// Verifies the dialler's proofs.
+    pub(crate) fn verify(self, greeting: &Greeting, codes: &[Code]) -> Verdict {
+        let mut parts = codes.split(|code| *code == END_OF_SHARED);
+        let shared_codes = parts.next().unwrap_or_default();
+        let user_codes = parts.next().unwrap_or_default();
+        let check = |secret: Option<&SharedSecret>, codes| {
+            let known = secret?.proved(Side::Dialler, greeting, codes)?;
+            Some(known.codes(Side::Acceptor, greeting))
+        };
+        // An operator may pass the file of this node's user as a shared secret.
+        let check_user = || check(self.user, user_codes).or_else(|| check(self.user, shared_codes));
+        let (proved, mut reply) = check(self.shared, shared_codes)
+            .map(|reply| (Proved::Shared, reply))
+            .or_else(|| check_user().map(|reply| (Proved::User, reply)))
+            .unwrap_or((Proved::Nothing, Vec::new()));
+        if self.shared.is_none() {
+            reply.push(END_OF_SHARED);
+        }
+        Verdict { proved, has_shared: !shared_codes.is_empty(), reply }
+    }
+
+    /// Returns the refusal for a peer that has not proved a required secret.
+    pub(crate) fn refusal(self, peer_has_shared: bool) -> Refusal {
+        if self.shared.is_some() == peer_has_shared {
+            Refusal::OtherSecret
+        } else {
+            Refusal::NoSecret
+        }
+    }
+}
+
+/// The marker after which no proof of a shared secret follows. No real proof has this value.
+pub(crate) const END_OF_SHARED: Code = [0; 32];

@@ -1,0 +1,257 @@
+//! Tests of the user's secret, which keeps other users away from a node on loopback.
+//!
+//! The secret's path comes from the environment, so the nodes run in child processes. Each `User`
+//! has its own directories.
+
+use std::fs::{self, Permissions};
+use std::io::Read;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::PathBuf;
+use std::process::Stdio;
+
+use tellwire::event::Reason;
+use tellwire::node::{AskError, Context, Peers};
+use tellwire::testkit::reserve_endpoint;
+use tellwire::{Address, Node};
+use tempfile::TempDir;
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::process::{Child, Command};
+
+use crate::common::{LONG, within};
+
+/// The environment of a user's processes.
+struct User {
+    folder: TempDir,
+    variables: Vec<(&'static str, PathBuf)>,
+}
+
+/// A node in a child process.
+struct Server(Child);
+
+#[tokio::test]
+async fn loopback_node_admits_only_its_user() {
+    let (ada, bob) = (User::new(), User::new());
+    let mut server = ada.serve(&[]);
+    let address = server.address().await;
+    assert_eq!(ada.ping(&address, &[]).await, Ok(()));
+    let file = ada.path("home/.tellwire-secret");
+    assert_eq!(fs::metadata(&file).unwrap().mode() & 0o777, 0o600);
+
+    // Bob is refused before and after he has a secret of his own.
+    let own_file = bob.path("home/.tellwire-secret");
+    let refusal = bob.ping(&address, &[]).await.unwrap_err();
+    assert!(refusal.contains(own_file.to_str().unwrap()), "{refusal}");
+    assert!(!own_file.exists(), "a dialler creates no file");
+    bob.serve(&[]).address().await;
+    let refusal = bob.ping(&address, &[]).await.unwrap_err();
+    assert!(refusal.contains(own_file.to_str().unwrap()), "{refusal}");
+    let events = ada.run(&["-n", address.as_str(), "events"]).await.unwrap();
+    assert!(events.contains(file.to_str().unwrap()), "{events}");
+
+    assert_eq!(bob.ping(&address, &["--secret-file", file.to_str().unwrap()]).await, Ok(()));
+}
+
+#[tokio::test]
+async fn listener_that_allows_plaintext_stays_open() {
+    let ada = User::new();
+    let mut server = ada.serve(&[(OPEN, "1")]);
+    let address = server.address().await;
+    let mut bob = User::new();
+    assert_eq!(bob.ping(&address, &[]).await, Ok(()));
+    bob.set(FILE, "chosen");
+    bob.serve(&[]).address().await;
+    assert_eq!(bob.ping(&address, &[]).await, Ok(()));
+}
+
+#[tokio::test]
+async fn processes_that_start_together_agree_with_or_without_a_home() {
+    let cases = [("HOME", "home", "home"), ("HOME", "none", "tmp"), (FILE, "home/chosen", "home")];
+    for (variable, value, directory) in cases {
+        let mut ada = User::new();
+        ada.set(variable, value);
+        let mut servers = [(); 4].map(|()| ada.serve(&[]));
+        for server in &mut servers {
+            assert_eq!(ada.ping(&server.address().await, &[]).await, Ok(()), "{value}");
+        }
+        assert_eq!(fs::read_dir(ada.path(directory)).unwrap().count(), 1, "{value}");
+    }
+}
+
+#[tokio::test]
+async fn secret_stays_in_the_process_if_no_file_can_be_created() {
+    let mut ada = User::new();
+    ada.set("HOME", "none");
+    ada.set("TMPDIR", "none");
+    // The child has connected a client of its own before it prints its address.
+    let mut server = ada.serve(&[]);
+    ada.ping(&server.address().await, &[]).await.unwrap_err();
+}
+
+#[tokio::test]
+async fn public_or_short_secret_file_fails_the_start() {
+    for (text, mode) in [("6f1ed002ab5595859014ebf0951522d9", 0o644), ("", 0o600)] {
+        let ada = User::new();
+        let file = ada.path("home/.tellwire-secret");
+        fs::write(&file, text).unwrap();
+        fs::set_permissions(&file, Permissions::from_mode(mode)).unwrap();
+        let error = ada.serve(&[]).started().await.unwrap_err();
+        assert!(error.contains(file.to_str().unwrap()), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn file_of_another_user_is_not_used() {
+    let ada = User::new();
+    let file = ada.path("home/.tellwire-secret");
+    fs::write(&file, "6f1ed002ab5595859014ebf0951522d9").unwrap();
+    fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
+    // Only root can give a file away.
+    let Ok(()) = std::os::unix::fs::chown(&file, Some(65_534), None) else { return };
+    let mut server = ada.serve(&[]);
+    let address = server.address().await;
+    assert_eq!(ada.ping(&address, &[]).await, Ok(()));
+    ada.ping(&address, &["--secret-file", file.to_str().unwrap()]).await.unwrap_err();
+}
+
+#[tokio::test]
+async fn dialled_node_is_trusted_only_if_it_has_the_same_user() {
+    let bob = User::new();
+    let node = start_node().await;
+    let same_user = Server::start(&[], &[(OPEN, "1")]);
+    for (mut server, is_trusted) in [(same_user, true), (bob.serve(&[(OPEN, "1")]), false)] {
+        assert_eq!(ask_back(&node, &server.address().await).await, Ok(is_trusted));
+    }
+}
+
+#[tokio::test]
+async fn another_user_cannot_take_over_the_address_of_a_stopped_peer() {
+    let node = start_node().await;
+    let endpoint = reserve_endpoint("tcp");
+    let mut server = Server::start(&[], &[(ENDPOINT, &endpoint)]);
+    let address = server.address().await;
+    assert_eq!(ask_back(&node, &address).await, Ok(true));
+    server.0.kill().await.unwrap();
+
+    let bob = User::new();
+    let mut successor = bob.serve(&[(ENDPOINT, &endpoint), (OPEN, "1")]);
+    successor.address().await;
+    let refused = async {
+        // Earlier asks can fail because of the old link.
+        while !ask_back(&node, &address).await.unwrap_err().to_string().contains("secret") {
+            tokio::task::yield_now().await;
+        }
+    };
+    within("the refusal", refused).await;
+}
+
+/// Runs a node until the standard input closes.
+#[tokio::test]
+#[ignore = "runs in a child process started by another test"]
+#[expect(clippy::print_stdout, reason = "the parent test reads this output")]
+async fn child_node() {
+    let Ok(endpoint) = std::env::var(ENDPOINT) else { return };
+    let builder = Node::builder("Shop").listen(endpoint).admin(Peers::Trusted);
+    let builder = if std::env::var(OPEN).is_ok() { builder.allow_plaintext() } else { builder };
+    let node = match builder.start().await {
+        Ok(node) => node,
+        Err(error) => return println!("\nfailed {error}"),
+    };
+    let ask_back = async |path: String, cx: &mut Context| {
+        let answer = cx.resolve(path).unwrap().ask::<u32, u32>(&7, LONG).await;
+        cx.reply(&(answer != Err(AskError::Failed(Reason::NotAccepted))))
+    };
+    node.spawn("/user/ask-back", ask_back).unwrap();
+    let echo = node.spawn("/user/echo", echo).unwrap();
+    let client = Node::builder("Shop").client().start().await.unwrap();
+    assert_eq!(client.resolve(echo.path()).unwrap().ask(&7_u32, LONG).await, Ok(7_u32));
+    println!("\nstarted {}", node.address());
+    tokio::task::spawn_blocking(|| std::io::stdin().read(&mut [0])).await.unwrap().unwrap();
+}
+
+async fn echo(number: u32, cx: &mut Context) {
+    cx.reply(&number).unwrap();
+}
+
+/// Starts a node in this process, with an actor for trusted peers.
+async fn start_node() -> Node {
+    let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").start().await.unwrap();
+    let actor = node.actor::<u32, _>("/user/trusted", echo).accept::<u32>();
+    actor.only_from(Peers::Trusted).spawn().unwrap();
+    node
+}
+
+/// Dials a server, and returns whether the server may then send to the node's restricted actor.
+async fn ask_back(node: &Node, server: &Address) -> Result<bool, AskError> {
+    let actor = node.resolve(format!("{server}/user/ask-back")).unwrap();
+    actor.ask_if_up(&format!("{}/user/trusted", node.address()), LONG).await
+}
+
+impl User {
+    fn new() -> Self {
+        let mut user = Self { folder: TempDir::new().unwrap(), variables: Vec::new() };
+        for (variable, directory) in [("HOME", "home"), ("TMPDIR", "tmp")] {
+            fs::create_dir(user.path(directory)).unwrap();
+            user.set(variable, directory);
+        }
+        user.variables.push((FILE, PathBuf::new()));
+        user
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    fn set(&mut self, variable: &'static str, name: &str) {
+        self.variables.push((variable, self.path(name)));
+    }
+
+    fn serve(&self, options: &[(&str, &str)]) -> Server {
+        Server::start(&self.variables, options)
+    }
+
+    async fn ping(&self, node: &Address, options: &[&str]) -> Result<(), String> {
+        self.run(&[&["-n", node.as_str(), "members"], options].concat()).await.map(drop)
+    }
+
+    /// Runs the command line, and returns its output or its error.
+    async fn run(&self, arguments: &[&str]) -> Result<String, String> {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_tellwire"));
+        let output = command.args(arguments).envs(self.variables.clone()).output().await.unwrap();
+        let text = |bytes| String::from_utf8(bytes).unwrap();
+        if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+    }
+}
+
+impl Server {
+    fn start(variables: &[(&str, PathBuf)], options: &[(&str, &str)]) -> Self {
+        let mut command = Command::new(std::env::current_exe().unwrap());
+        command.args(["--ignored", "--exact", "user_secret::child_node", "--nocapture"]);
+        command.env(ENDPOINT, "tcp://127.0.0.1:0");
+        command.envs(variables.iter().cloned()).envs(options.iter().copied());
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
+        Self(command.spawn().unwrap())
+    }
+
+    async fn address(&mut self) -> Address {
+        self.started().await.unwrap()
+    }
+
+    /// Waits for the node's address, or for the error of its start.
+    async fn started(&mut self) -> Result<Address, String> {
+        let mut lines = BufReader::new(self.0.stdout.as_mut().unwrap()).lines();
+        loop {
+            let line = within("the node to start", lines.next_line()).await.unwrap().unwrap();
+            match line.split_once(' ') {
+                Some(("started", address)) => return Ok(address.parse().unwrap()),
+                Some(("failed", error)) => return Err(error.to_owned()),
+                _ => {}
+            }
+        }
+    }
+}
+
+const FILE: &str = "TELLWIRE_SECRET_FILE";
+/// The variable with the endpoint of the child's node.
+const ENDPOINT: &str = "USER_SECRET_TEST_ENDPOINT";
+/// The variable that makes the child call `allow_plaintext`.
+const OPEN: &str = "USER_SECRET_TEST_OPEN";
