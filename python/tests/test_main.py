@@ -80,13 +80,13 @@ def test_configuration_errors_name_the_remedy(tmp_path: Path) -> None:
 
 def test_settings_accept_a_timedelta_and_a_bool() -> None:
     settings = {
-        "association.max_link_age": timedelta(days=1, milliseconds=1500),
+        "association.give_up_after": timedelta(days=1, milliseconds=1500),
         "downing.stable_after": timedelta(seconds=20),
         "failover.enabled": False,
     }
     with tellwire.Node("Search", settings=settings):
         pass
-    node = tellwire.Node("Search", settings={"association.max_link_age": timedelta(seconds=-1)})
+    node = tellwire.Node("Search", settings={"association.give_up_after": timedelta(seconds=-1)})
     with pytest.raises(tellwire.StartError, match="expected a duration"):
         node.start_blocking()
 

@@ -485,6 +485,9 @@ impl Node {
     }
 
     /// Returns a snapshot of the association with each peer.
+    ///
+    /// A peer that is not a member, and to which no reference exists, disappears from the list
+    /// after ten minutes without a link. A client disappears after five seconds.
     #[must_use]
     pub fn associations(&self) -> Vec<AssociationSnapshot> {
         self.core().peers.remote().iter().map(|peer| AssociationSnapshot::from_peer(peer)).collect()
@@ -495,7 +498,8 @@ impl Node {
     /// The link to the incarnation is closed, queued messages become dead letters with
     /// [`Reason::Quarantined`](crate::event::Reason), and new connections from the incarnation are
     /// refused. A later incarnation at the same address is accepted. The node remembers the latest
-    /// 16 quarantined incarnations for each address.
+    /// 16 quarantined incarnations for each address, and the quarantines of up to 16,384 addresses
+    /// that are no longer in use.
     ///
     /// # Errors
     ///

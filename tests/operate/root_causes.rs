@@ -176,8 +176,7 @@ async fn expired_certificate_is_one_line_until_renewed() {
     within("all problems to be resolved", resolved).await;
 }
 
-/// Starts a member with a short-lived certificate, and waits until the certificate expires. The
-/// member's existing links stay up.
+/// Starts a member with a short-lived certificate, and waits until the certificate expires.
 async fn expired_member(folder: &Path, authority: &Authority, seed: &Node) -> (Identity, Node) {
     for lifetime in [3, 9, 27, 81].map(Duration::from_secs) {
         let end = SystemTime::now() + lifetime;
@@ -187,21 +186,20 @@ async fn expired_member(folder: &Path, authority: &Authority, seed: &Node) -> (I
         let file = |name: &str| folder.join(name);
         let identity = Identity::from_pem_files(file("cert.pem"), file("key.pem"), file("ca.pem"));
         let identity = identity.unwrap();
-        let node = over_tls(identity.clone()).seeds([seed.address()]).start().await.unwrap();
+        let node = over_tls(identity.clone()).cluster_settings(manual_downing());
+        let node = node.seeds([seed.address()]).start().await.unwrap();
         // On a busy machine, the certificate may expire before the node has joined. Retry with a
         // longer lifetime.
         if tokio::time::timeout(lifetime, node.cluster().when_up()).await.is_err() {
             node.shutdown(Duration::ZERO).await;
             continue;
         }
-        for cause in [None, Some(Code::TlsCertificateExpired)] {
-            let warning = problem(Code::NodeCertificate).about(node.address());
-            let is_reported = async || {
-                let all = node.cluster().explain().await.unwrap().diagnostics();
-                warning.is_only(&all) && all[0].cause == cause
-            };
-            within("the certificate warning", async { while !is_reported().await {} }).await;
-        }
+        let is_expiry = |found: &Diagnostic| {
+            found.code == Code::NodeCertificate && found.cause == Some(Code::TlsCertificateExpired)
+        };
+        let is_reported =
+            async || node.cluster().explain().await.unwrap().diagnostics().iter().any(is_expiry);
+        within("the certificate warning", async { while !is_reported().await {} }).await;
         return (identity, node);
     }
     panic!("no node joined before its certificate expired");
@@ -232,23 +230,22 @@ async fn expiring_certificate_appears_in_metrics_until_renewed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn joiner_blocked_by_expired_certificate_names_the_member() {
+async fn member_with_expired_certificate_is_unreachable_until_renewed() {
     let authority = Authority::new("the shop");
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("ca.pem"), authority.pem()).unwrap();
-    let first = over_tls(authority.identity(&["127.0.0.1"])).start().await.unwrap();
+    let first = over_tls(authority.identity(&["127.0.0.1"])).cluster_settings(manual_downing());
+    let first = first.start().await.unwrap();
     first.cluster().join([first.address()]).await.unwrap();
     let (expired, second) = expired_member(folder.path(), &authority, &first).await;
 
-    let third = over_tls(authority.identity(&["127.0.0.1"])).seeds([first.address()]);
-    let third = third.start().await.unwrap();
-    let not_joined = problem(Code::NodeNotJoined).caused_by(Code::TlsCertificateExpired);
-    not_joined.mentioning(second.address()).wait_only(&third).await;
-    assert_eq!(first.cluster().members().len(), 2);
+    let unreachable = problem(Code::MemberUnreachable).about(second.address());
+    unreachable.caused_by(Code::TlsCertificateExpired).wait_only(&first).await;
 
     write_certificate(folder.path(), &authority, 30);
     expired.reload().unwrap();
-    within("the third node to join", third.cluster().when_up()).await.unwrap();
+    until("the member to be reachable", || first.cluster().state().unreachable().is_empty()).await;
+    assert_eq!(first.cluster().members().len(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -117,7 +117,7 @@ async fn anonymous_clients_are_served_when_allowed() {
 }
 
 #[tokio::test]
-async fn new_links_use_reloaded_certificate_and_old_links_stay_up() {
+async fn new_and_existing_links_use_reloaded_certificate() {
     let authority = Authority::new("the shop");
     let folder = files::TempDir::new();
     let write = |issued: &Issued| {
@@ -139,12 +139,9 @@ async fn new_links_use_reloaded_certificate_and_old_links_stay_up() {
     identity.reload().unwrap();
     assert_eq!(ask(&eve, &double).await, Ok(Doubled(8)));
     assert_eq!(association(&eve, &ada.address()).peer_names, ["127.0.0.1", "new.shop"]);
+    let is_renewed = || association(&bob, &ada.address()).peer_names == ["127.0.0.1", "new.shop"];
+    until("the existing link to be replaced", is_renewed).await;
     assert_eq!(ask(&bob, &double).await, Ok(Doubled(8)));
-    let with_bob = association(&bob, &ada.address());
-    assert_eq!(
-        (with_bob.activations, with_bob.peer_names.last().unwrap().as_str()),
-        (1, "old.shop")
-    );
 
     // Simulate a partial update: the certificate is new, but the key has not been written yet.
     folder.write("node.pem", &authority.issue(&["127.0.0.1", "later.shop"]).certificate);

@@ -39,8 +39,7 @@ pub(crate) struct Driver {
     /// The future that reports whether the `goodbye` link wrote all of its frames. Set when that
     /// link is closed.
     goodbye_written: Option<Written>,
-    /// The time at which a disconnected client is removed from the peer table. A client's address
-    /// is never reused.
+    /// The time at which an idle peer is removed from the peer table.
     evict_at: Option<Instant>,
     /// Whether the association has stopped and the driver should exit. The results of dials in
     /// flight are then discarded.
@@ -77,6 +76,7 @@ impl Driver {
         // Do not clone the peer here. The reference count determines whether the peer is in use,
         // and must be the same before and after this task starts.
         while !self.has_stopped {
+            self.evict_idle_peer();
             let timer = self.timer();
             // Biased: cancellation comes first. Inputs from the links come before demand and the
             // timer, because an input may make both obsolete.
@@ -99,7 +99,6 @@ impl Driver {
                 }
             }
             self.run_actions();
-            self.evict_idle_client();
             if !self.has_stopped {
                 self.settle_after_goodbye().await;
             }
@@ -107,17 +106,22 @@ impl Driver {
         self.end();
     }
 
-    /// Removes a client from the peer table `CLIENT_RETENTION` after its link has ended, unless the
-    /// peer is still in use.
-    fn evict_idle_client(&mut self) {
-        if !self.peer.address.is_nowhere() || self.machine.state() != AssociationState::Idle {
+    /// Removes the peer from the table once it has had no link and no dial for its retention time,
+    /// unless the peer is still in use.
+    fn evict_idle_peer(&mut self) {
+        if !matches!(self.machine.state(), AssociationState::Idle | AssociationState::Quarantined) {
             self.evict_at = None;
             return;
         }
+        let address = &self.peer.address;
+        let retention = if address.is_nowhere() { CLIENT_RETENTION } else { NODE_RETENTION };
         let now = now();
-        if *self.evict_at.get_or_insert(now + CLIENT_RETENTION) <= now {
-            self.evict_at = Some(now + CLIENT_RETENTION);
-            self.core.peers.evict(&self.peer.address);
+        if *self.evict_at.get_or_insert(now + retention) <= now {
+            self.evict_at = Some(now + retention);
+            // The identity check needs the known incarnation to protect a member's address.
+            if !self.core.gossip.has_member_at(address) {
+                self.core.peers.evict(address);
+            }
         }
     }
 
@@ -361,6 +365,10 @@ impl Driver {
         }
         self.peer.view().link.linked = self.machine.linked();
         let state = self.machine.state();
+        if state != AssociationState::Up {
+            // Saved first, because the peer can be evicted as soon as its state is published.
+            *self.peer.quarantine.lock() = self.machine.save_quarantine();
+        }
         self.reporter().state(state, self.machine.last_error());
         // Other states leave the flag unchanged, so a peer whose link has broken stays away while
         // it is redialled.
@@ -616,7 +624,10 @@ fn resolved_address(address: &Address, dialled: &Link) -> Option<String> {
     socket.filter(|_| address.host().parse::<IpAddr>().is_err()).map(|socket| socket.to_string())
 }
 
-/// How long a client without a link stays in the peer table.
+/// How long a client without a link stays in the peer table. A client's address is never reused.
 const CLIENT_RETENTION: Duration = Duration::from_secs(5);
+/// How long a node without a link stays in the peer table. A node that returns within this time is
+/// recognized, and an operator can still see why its link has ended.
+const NODE_RETENTION: Duration = Duration::from_secs(10 * 60);
 /// The size, in bytes, of one part of the codec list. A part must fit into a PDU.
 const CODEC_LIST_PART_BYTES: usize = 7 * 1024;

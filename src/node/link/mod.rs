@@ -33,7 +33,7 @@ mod writer;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
@@ -96,11 +96,8 @@ struct LinkControl {
     is_same_user: AtomicBool,
     /// The peer's incarnation, once the peer has proved that it knows the shared secret.
     authenticated_peer: OnceLock<UniqueAddress>,
-    /// The time at which the peer's certificate was found to be no longer valid.
-    certificate_invalid_since: OnceLock<Instant>,
-    /// The time at which this node found that the peer treats it as a client, but would not do so
-    /// on a new link.
-    treated_as_client_since: OnceLock<Instant>,
+    /// The requests to close the link because a certificate has changed.
+    close_requests: expiry::CloseRequests,
     /// The reason why this node is closing the link. The reason is reported instead of the peer's
     /// subsequent close.
     close_reason: OnceLock<LinkError>,
@@ -161,13 +158,7 @@ impl LinkHandle {
         let writing = writer::write(context.clone(), (writer, bulk_writer), has_written);
         let read_half = ReadHalf::new(reader, bulk_reader, decoder, handshake);
         let reading = reader::read(context.clone(), read_half);
-        let watching = async move {
-            tokio::join!(
-                expiry::watch_peer_certificate(&context),
-                expiry::watch_peer_key(&context),
-                expiry::watch_own_certificate(&context)
-            );
-        };
+        let watching = async move { expiry::watch(&context).await };
         // Boxed, because the task would otherwise reserve the space of each future twice.
         let (reading, writing, watching) =
             (Box::pin(reading), Box::pin(writing), Box::pin(watching));
