@@ -75,6 +75,10 @@ async fn execute(node: &WeakNode, query: Query, caller: &str) -> Result<String, 
     let history = || local_node().map(|node| History::of(&node));
     match query {
         Query::Ping => json(&()),
+        #[cfg(feature = "page")]
+        Query::Dashboard => json(&local_node()?.dashboard_url()),
+        #[cfg(not(feature = "page"))]
+        Query::Dashboard => json(&None::<String>),
         Query::Node => {
             let explanation = cluster()?.explain().await.ok();
             json(&node_report(&local_node()?, explanation.as_ref()).await)

@@ -325,7 +325,9 @@ async fn leased_singleton_reports_the_latest_lease_error() {
 
 #[tokio::test(start_paused = true)]
 async fn lease_error_is_cleared_on_node_that_yields_the_singleton() {
-    let cluster = LeasedCluster::start(2, 1).await;
+    // With a roster, the outage would keep the singleton from asking for its own lease.
+    let without_roster = |node: NodeBuilder| node.setting("failover.enabled", "false").unwrap();
+    let cluster = LeasedCluster::start_with(2, 1, without_roster).await;
     let _singletons = Vec::from_iter(cluster.network.nodes().iter().map(start_leased));
     for connection in &cluster.connections {
         connection.set_away(true);

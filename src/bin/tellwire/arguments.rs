@@ -265,6 +265,11 @@ pub(crate) enum Command {
         /// The member to down
         member: String,
     },
+    /// Print the link to a node's dashboard, which contains a secret token
+    Dashboard {
+        /// Query this member instead of the connected node
+        member: Option<String>,
+    },
     /// Measure the round-trip time to a node
     Ping {
         /// Ping this member through the connected node

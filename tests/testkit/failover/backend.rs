@@ -65,7 +65,10 @@ async fn only_one_of_two_clusters_runs_work_and_a_superseded_cluster_ends() {
         assert_eq!(Target::Singleton.ask(&second.node(0)).await.host, 10);
 
         leases.set_away(!finds_holder);
-        assert_eq!(Target::Singleton.try_ask(&first.node(2), 30 * SECOND).await, None);
+        for _ in 0..10 {
+            sleep(2 * SECOND).await;
+            assert!(!first.serves(2).await);
+        }
         assert_eq!(first.node(0).cluster().phase() == Phase::Member, !finds_holder);
 
         second.network.crash(0).await.unwrap();
