@@ -191,6 +191,11 @@ _HINTS: Final[dict[str, str]] = {
     "call `persist_in` and `readable`": "pass `store` and `readable=True`",
     "call `persist_in` and `editable`": "pass `store` and `editable=True`",
     "call `only_host`": "pass `only_host=True`",
+    "call `members_file` on every node": "pass `members_file` to every node",
+    "use a lease backend (`database` or `lease`), or call `single_node`": (
+        "use a lease backend (a PostgreSQL `database`, or `kubernetes`), or run alone with "
+        "a `file:` URL as `database`"
+    ),
     "declare it with `index`": "declare it in `indexes`",
     "call `allow_plaintext`": "pass `allow_plaintext=True`",
     "with `allow_subscribers`": "with `allow_subscribers=True`",

@@ -64,7 +64,9 @@ class Node(HostingMethods, QueryMethods):
             default is a free loopback port, which is allowed only if all seeds are on this machine.
         advertise: The endpoint that peers dial, if different from `listen`.
         seeds: The addresses through which the node joins a cluster.
-        members_file: A file in which the node remembers its cluster across restarts.
+        members_file: A file in which the node remembers its cluster across restarts. To host
+            entities or tasks at an address beyond loopback, a node needs this file, a `database`,
+            or the leases of `kubernetes`.
         kubernetes: How the node finds seeds and holds leases through the Kubernetes API.
         client: Whether the node only dials out and never joins a cluster. With `database` or
             `seeds`, a client can use groups and entities.
@@ -73,8 +75,10 @@ class Node(HostingMethods, QueryMethods):
         roles: The node's role labels.
         data_centre: The name of the node's data center.
         app_version: The application version shown to other members.
-        secret: A shared secret that peers must know in order to connect.
-        allow_plaintext: Whether to allow unencrypted links to other machines.
+        secret: A shared secret that peers must know in order to connect. Without a secret, a
+            `tcp://` node on loopback admits only processes of the same user.
+        allow_plaintext: Whether to allow unencrypted links to other machines, or beside TLS.
+            Without a secret, the node then admits anyone who reaches its port.
         preset: The timing preset: `local`, `lan` or `wan`.
         settings: Individual settings by name, such as `{"outbox.max_bytes": "32MiB"}`. A duration
             may be a `timedelta`.
@@ -701,6 +705,11 @@ class Node(HostingMethods, QueryMethods):
     def address(self) -> str:
         """The node's address, such as `tcp://Search@127.0.0.1:2551`."""
         return self._running.address
+
+    @property
+    def dashboard_url(self) -> str | None:
+        """The link to the dashboard, or `None` without `page`. It contains a secret token."""
+        return self._running.dashboard_url
 
     def resolve(self, path: str) -> Ref:
         """Return a reference to the actor at a full path, or at a path on this node.

@@ -42,6 +42,7 @@ mod routing;
 mod settings;
 #[path = "../common/simulated.rs"]
 mod simulated;
+mod single_instance;
 mod singletons;
 mod state_replication;
 mod streams;

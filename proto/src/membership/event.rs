@@ -213,6 +213,11 @@ impl fmt::Display for ClusterEvent {
 impl fmt::Display for JoinRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Settings { names } if names.iter().any(|name| name.as_str() == SINGLE_NODE) => f
+                .write_str(
+                    "a `single_node()` admits no other member unless it has a members file or a \
+                     lease backend",
+                ),
             Self::Settings { names } => {
                 let hint = lease_hint(names);
                 let names = names.iter().map(Label::as_str).collect::<Vec<_>>().join(", ");
@@ -229,6 +234,9 @@ impl fmt::Display for JoinRefusal {
         }
     }
 }
+
+/// The name of the setting that a node reports as differing if it admits no other member.
+pub(super) const SINGLE_NODE: &str = "single_node";
 
 /// Returns a hint to append to the names of differing settings. A lease counts as part of the
 /// downing strategy.

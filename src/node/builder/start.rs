@@ -9,12 +9,15 @@ use crate::association::control::{Identity, Limits};
 use crate::codec::{ANY_REPLY, CodecRegistry, RegistryError};
 use crate::lease::{NodeLease, check_backend};
 use crate::node::Node;
-use crate::node::builder::cluster_plan::Prepared;
+use crate::node::builder::cluster_plan::{Prepared, Reach};
 use crate::node::builder::listen_plan::{Bound, FreePort};
 use crate::node::cluster::seeds::SeedRules;
+#[cfg(feature = "testkit")]
+use crate::node::cluster::simulated_file::SimulatedFile;
 use crate::node::core::{Core, CoreParts};
 use crate::node::hooks::{self, ServicePlan};
 use crate::node::inbound::loopback;
+use crate::node::secrets::Secrets;
 use crate::node::startup::PendingStartup;
 use crate::node::tasks::Tasks;
 use crate::secret::SharedSecret;
@@ -49,6 +52,18 @@ impl NodeBuilder {
         Ok(node)
     }
 
+    /// Places the node on a simulated machine, which may keep a members file for it.
+    #[cfg(feature = "testkit")]
+    pub(crate) fn on_simulated_machine(
+        mut self,
+        reach: Reach,
+        file: Option<SimulatedFile>,
+    ) -> Self {
+        self.cluster.reach = Some(reach);
+        self.cluster.simulated_file = file;
+        self
+    }
+
     fn check(&self) -> Result<(), StartError> {
         self.settings.check()?;
         let fault = self.secret.as_ref().and_then(SharedSecret::fault);
@@ -67,8 +82,15 @@ impl NodeBuilder {
         let registry = self.registry.build(&builtin, &self.required)?.with_names(replies)?;
         let is_client = self.listen_plan.is_client;
         let has_fixed_port = self.listen_plan.has_fixed_port(&self.system);
+        // The user's secret must exist before a dialler can connect and look for it.
+        let secrets = Secrets::new(self.secret, self.listen_plan.has_private_listener())
+            .map_err(|why| StartError::Secret { why })?;
         let Bound { address, listeners, transports, plaintext } =
             self.listen_plan.bind(&self.system, &self.entropy).await?;
+        let privacy = transports.get(address.scheme()).map(|transport| transport.privacy());
+        self.cluster.reach.get_or_insert(Reach::of(&address, privacy, has_fixed_port));
+        #[cfg(feature = "testkit")]
+        let simulated_file = self.cluster.simulated_file().cloned();
         let max_message = u32::try_from(self.settings.inbound.max_message).unwrap_or(u32::MAX);
         let identity = Identity {
             local: self.entropy.incarnation(address),
@@ -91,7 +113,7 @@ impl NodeBuilder {
             entropy: self.entropy,
             clock: self.clock,
             settings: self.settings,
-            secret: self.secret,
+            secrets,
             #[cfg(feature = "lz4")]
             compression: self.compress,
             registry,
@@ -110,6 +132,10 @@ impl NodeBuilder {
         }
         if let Some(seeds) = client_seeds {
             core.slots.insert(Arc::new(seeds));
+        }
+        #[cfg(feature = "testkit")]
+        if let Some(file) = simulated_file {
+            core.tasks.spawn(file.run(cluster.clone()));
         }
         hooks::start_services(&core, &cluster, services);
         core.tasks.spawn_driver(loopback::run(Arc::clone(&core)));

@@ -248,23 +248,15 @@ pub(crate) async fn run(core: Arc<Core>, file: MembersFile, cluster: Cluster) {
     let read = file.read();
     let mut is_foreign = read.is_err();
     let mut written = read.ok().flatten();
-    let mut was_exiting = false;
+    let mut recorder = Recorder::default();
     loop {
         // Retry a failed write even if the membership does not change.
         let retry_delay = if has_failed { RETRY_INTERVAL } else { Duration::MAX };
         if let Ok(Err(_)) = timeout(retry_delay, view.changed()).await {
             return;
         }
-        let current = {
-            let view = view.borrow_and_update();
-            // Record only the first view in which this node is exiting. In that view, the nodes
-            // that leave together with this node are still members. Downed members are already
-            // removed, because the leader removes them in the same step.
-            let is_late = was_exiting && is_exiting(&view);
-            was_exiting = is_exiting(&view);
-            record_from_view(&view).filter(|_| !is_late)
-        };
-        if !current.as_ref().is_some_and(|record| record.replaces(written.as_ref())) {
+        let current = recorder.next(&view.borrow_and_update(), written.as_ref());
+        if current.is_none() {
             has_failed = false;
             clear_problem();
             continue;
@@ -298,6 +290,28 @@ pub(crate) async fn run(core: Arc<Core>, file: MembersFile, cluster: Cluster) {
                 core.diagnostics().raise(problem);
             }
         }
+    }
+}
+
+/// Selects the views that are recorded.
+#[derive(Default)]
+pub(super) struct Recorder {
+    was_exiting: bool,
+}
+
+impl Recorder {
+    /// Returns the record of `view`, if the record should replace `written`.
+    pub(super) fn next(
+        &mut self,
+        view: &ClusterView,
+        written: Option<&MembersRecord>,
+    ) -> Option<MembersRecord> {
+        // Record only the first view in which this node is exiting. In that view, the nodes that
+        // leave together with this node are still members. Downed members are already removed,
+        // because the leader removes them in the same step.
+        let is_late = self.was_exiting && is_exiting(view);
+        self.was_exiting = is_exiting(view);
+        record_from_view(view).filter(|record| !is_late && record.replaces(written))
     }
 }
 

@@ -43,12 +43,16 @@ impl Redial {
     pub(crate) fn handle_query(&mut self, now: Instant, peer: &Peer) {
         let recent = self.query_window.filter(|(since, _)| now < *since + Duration::from_secs(1));
         let (since, count) = recent.unwrap_or((now, 0));
-        let may_answer = {
-            let view = peer.view();
-            view.state == AssociationState::Backoff && !view.failure.auth_failed
-        };
-        if count < MAX_QUERY_DIALS_PER_SECOND && may_answer {
+        if count < MAX_QUERY_DIALS_PER_SECOND && may_answer_after_backoff(peer) {
             self.query_window = Some((since, count + 1));
+            peer.redial_now();
+        }
+    }
+
+    /// Handles a query to the seed that this member watches. The limit does not apply, because a
+    /// restarted seed waits only briefly for the query.
+    pub(crate) fn handle_seed_query(peer: &Peer) {
+        if may_answer_after_backoff(peer) {
             peer.redial_now();
         }
     }
@@ -94,6 +98,11 @@ impl Redial {
 const MAX_REDIALS_PER_ROUND: usize = 16;
 /// The maximum number of nodes dialled per second for queries about their cluster.
 const MAX_QUERY_DIALS_PER_SECOND: usize = 4;
+
+fn may_answer_after_backoff(peer: &Peer) -> bool {
+    let view = peer.view();
+    view.state == AssociationState::Backoff && !view.failure.auth_failed
+}
 
 /// Returns the unreachable members whose association is in backoff.
 fn in_backoff(core: &Core, state: &ClusterState) -> Vec<Arc<Peer>> {

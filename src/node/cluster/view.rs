@@ -51,6 +51,9 @@ pub(crate) struct ClusterView {
     pub(crate) standing: Standing,
     /// Whether singletons and entities wait for the first active roster.
     pub(crate) awaits_roster: bool,
+    /// The member that has formed the cluster without a members file, and so cannot rule out that
+    /// an earlier cluster is still running.
+    unguarded_founder: Option<Address>,
 }
 
 /// The current state of this node's membership, as input for `ClusterView::update`.
@@ -83,6 +86,7 @@ impl ClusterView {
     /// Creates the initial view, before any event has been published.
     pub(crate) fn new(phase: Phase, state: ClusterState) -> Self {
         Self {
+            unguarded_founder: unguarded_founder(&state),
             last_sequence: 0,
             phase,
             state,
@@ -125,6 +129,9 @@ impl ClusterView {
         self.standing = standing;
         self.awaits_roster = awaits_roster;
         self.is_exit_known = is_exit_known;
+        if has_changed {
+            self.unguarded_founder = unguarded_founder(&state);
+        }
         // Clear an outdated refusal. A member that refused the previous incarnation may admit the
         // current incarnation, and a member that refused the current incarnation may be gone.
         if events.has_rejoined || phase == Phase::Member {
@@ -162,7 +169,10 @@ impl ClusterView {
 
     /// Returns whether this node may run work that must run only once in the cluster.
     pub(crate) fn may_run_exclusive_work(&self) -> bool {
-        self.is_in_good_standing() && !self.awaits_roster && !self.standing.is_barred
+        self.unguarded_founder.is_none()
+            && self.is_in_good_standing()
+            && !self.awaits_roster
+            && !self.standing.is_barred
     }
 
     /// Returns whether this node is a member, and has no reason to assume that the other members
@@ -176,6 +186,15 @@ impl ClusterView {
         matches!(self.phase, Phase::Member | Phase::Exiting)
             && (!assumes_downed || self.standing.is_active())
             && (self.awaits_roster || !self.standing.is_barred)
+    }
+
+    /// Describes why the cluster runs no singletons and entities, if its founder is the reason.
+    pub(crate) fn describe_unguarded_founder(&self) -> Option<String> {
+        let founder = self.unguarded_founder.as_ref()?;
+        Some(format!(
+            "{founder} has formed this cluster without a members file, so an earlier cluster may \
+             still be running; restart that node with a members file"
+        ))
     }
 
     pub(super) fn up_result(&self) -> Option<Result<Member, UpError>> {
@@ -211,6 +230,11 @@ impl EventSummary {
             has_rejoined: events.iter().any(is_rejoin),
         }
     }
+}
+
+fn unguarded_founder(state: &ClusterState) -> Option<Address> {
+    let founder = state.members().iter().find(|member| member.profile().is_unguarded_founder())?;
+    Some(founder.node().address().clone())
 }
 
 /// Returns the refusing member and the reason, if the event is a permanent refusal of the node

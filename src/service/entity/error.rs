@@ -9,6 +9,7 @@ use crate::node::core::Core;
 use crate::node::{AskError, RegisterError};
 use crate::path::PathError;
 use crate::service::routing::RouteAskError;
+use crate::service::singleton::NEEDS_MEMBERS_FILE;
 
 /// The error returned when an entity kind cannot be started on this node. Nothing was started.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
@@ -89,6 +90,13 @@ pub enum EntitiesError {
          hosts of both and run `tellwire store reclaim STORE {kind}`; both stores keep their states"
     )]
     SecondHost {
+        /// The name of the kind.
+        kind: String,
+    },
+    /// The node advertises an address beyond loopback, and would forget its cluster in a restart.
+    /// The entities could then run in two clusters.
+    #[error("the entities of kind `{kind}` {NEEDS_MEMBERS_FILE}")]
+    NoMembersFile {
         /// The name of the kind.
         kind: String,
     },

@@ -101,12 +101,24 @@ pub enum SingletonError {
         /// The name of the singleton.
         name: String,
     },
+    /// The node advertises an address beyond loopback, and would forget its cluster in a restart.
+    /// The singleton could then run in two clusters. This is a configuration error.
+    #[error("the singleton `{name}` {NEEDS_MEMBERS_FILE}")]
+    NoMembersFile {
+        /// The name of the singleton.
+        name: String,
+    },
     /// This node has stopped.
     #[error("this node has stopped")]
     Stopped,
 }
 
 debug_in_words!(SingletonError);
+
+/// The reason and the remedies in the errors about a missing members file.
+pub(in crate::service) const NEEDS_MEMBERS_FILE: &str = "could run twice after a restart, because \
+    this node would not remember its cluster on other machines; call `members_file` on every node, \
+    or use a lease backend (`database` or `lease`), or call `single_node`";
 
 /// An actor that can run as a singleton, as returned by the closure of [`Node::singleton_with`].
 ///
@@ -269,7 +281,8 @@ impl SingletonBuilder {
     /// # Errors
     ///
     /// Returns `SingletonError` if the name is invalid or already in use on this node, if a
-    /// required lease backend is missing, or if the node has stopped. Nothing was started.
+    /// required lease backend or [members file](crate::NodeBuilder::members_file) is missing, or if
+    /// the node has stopped. Nothing was started.
     pub fn start(self) -> Result<Singleton, SingletonError> {
         let Self { node, name, selector, from, is_leased, takeover, start } = self;
         let path = "/singleton".parse::<ActorPath>()?.child(&name)?;

@@ -163,6 +163,9 @@ impl Singletons {
         if core.tasks.closing.is_cancelled() {
             return Err(SingletonError::Stopped);
         }
+        if self.cluster.needs_members_file() && config.selector.includes(self.cluster.profile()) {
+            return Err(SingletonError::NoMembersFile { name: config.name });
+        }
         let (claims, claims_rx) = mpsc::channel(CLAIM_QUEUE_CAPACITY);
         let numbers = {
             let mut by_name = self.by_name.lock();

@@ -14,6 +14,8 @@ use super::trace::NetworkTrace;
 use super::{Network, NetworkError, NetworkState};
 use crate::address::{Address, AddressError};
 use crate::deterministic::run::{self, START_TIME};
+use crate::node::builder::cluster_plan::Reach;
+use crate::node::cluster::simulated_file::SimulatedFile;
 use crate::node::outbox::send_budget;
 use crate::node::{NodeBuilder, StartError};
 use crate::testkit::TestClock;
@@ -27,6 +29,8 @@ pub struct NetworkBuilder {
     conditions: Conditions,
     trace_lines: usize,
     seeds: Vec<usize>,
+    reach: Reach,
+    without_members_files: Vec<usize>,
     invariants: Vec<Box<dyn Invariant>>,
     customise: Arc<Customise>,
 }
@@ -42,6 +46,8 @@ impl NetworkBuilder {
             conditions: Conditions::default(),
             trace_lines: 65_536,
             seeds: Vec::new(),
+            reach: Reach::SeveralMachines,
+            without_members_files: Vec::new(),
             invariants: invariants::standard(),
             customise: Arc::new(|_, builder| builder),
         }
@@ -71,10 +77,26 @@ impl NetworkBuilder {
     /// default, the nodes join no cluster.
     ///
     /// The nodes use
-    /// [`ClusterSettings::local`](crate::membership::settings::ClusterSettings::local). Specify at
-    /// least two seeds: a sole seed that restarts finds no other node and forms a second cluster.
+    /// [`ClusterSettings::local`](crate::membership::settings::ClusterSettings::local).
     pub fn seeds(mut self, nodes: impl IntoIterator<Item = usize>) -> Self {
         self.seeds = nodes.into_iter().collect();
+        self
+    }
+
+    /// Takes the members files away from these nodes.
+    ///
+    /// By default, each node runs on a machine of its own, and has a
+    /// [members file](NodeBuilder::members_file) in memory unless it has a lease backend. A node
+    /// without either hosts no singletons or entities.
+    pub fn without_members_files(mut self, nodes: impl IntoIterator<Item = usize>) -> Self {
+        self.without_members_files = nodes.into_iter().collect();
+        self
+    }
+
+    /// Runs all nodes as if they listened at fixed loopback ports. The nodes then need no members
+    /// files, and get none.
+    pub fn on_one_machine(mut self) -> Self {
+        self.reach = Reach::OneMachine { has_fixed_address: true };
         self
     }
 
@@ -177,6 +199,11 @@ impl NetworkBuilder {
             addresses.get(*node).cloned().ok_or(unknown)
         });
         let seeds = seeds.collect::<Result<_, _>>()?;
+        let has_file = |node| {
+            self.reach == Reach::SeveralMachines && !self.without_members_files.contains(&node)
+        };
+        let members_files =
+            (0..self.nodes).map(|node| has_file(node).then(SimulatedFile::default)).collect();
         let rules = NetworkRules { default_conditions: self.conditions, ..NetworkRules::default() };
         let trace = NetworkTrace::new(self.trace_lines);
         let checker = Checker::new(self.seed, self.invariants);
@@ -188,6 +215,8 @@ impl NetworkBuilder {
             clocks: (0..self.nodes)
                 .map(|_| TestClock::new(SystemTime::UNIX_EPOCH + START_TIME))
                 .collect(),
+            reach: self.reach,
+            members_files,
             customise: self.customise,
             seeds,
             _run: run::enter(),

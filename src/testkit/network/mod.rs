@@ -49,6 +49,8 @@ use self::invariants::{Broken, Step};
 use crate::address::Address;
 use crate::deterministic::run::Participant;
 use crate::membership::settings::ClusterSettings;
+use crate::node::builder::cluster_plan::Reach;
+use crate::node::cluster::simulated_file::SimulatedFile;
 use crate::node::{Node, NodeBuilder};
 use crate::settings::Settings;
 use crate::testkit::{Members, TestClock};
@@ -121,6 +123,9 @@ struct NetworkState {
     nodes: Mutex<Vec<Option<Node>>>,
     crashed: Mutex<Crashed>,
     clocks: Vec<TestClock>,
+    reach: Reach,
+    /// The members files by index, with `None` for a node that has no file.
+    members_files: Vec<Option<SimulatedFile>>,
     customise: Arc<Customise>,
     /// The addresses of the seed nodes. Empty if the nodes join no cluster.
     seeds: Vec<Address>,
@@ -243,8 +248,20 @@ impl Network {
         Ok(())
     }
 
-    /// Restarts a node with the same address, a new UID and no state from its previous run. A
-    /// running node is crashed first.
+    /// Deletes the members file that the network keeps for a node, as the loss of a disk would.
+    ///
+    /// # Errors
+    /// Returns [`NetworkError::NoSuchNode`] if the index is out of range.
+    pub fn delete_members_file(&self, node: usize) -> Result<(), NetworkError> {
+        self.ensure_exists(node)?;
+        if let Some(Some(file)) = self.inner.members_files.get(node) {
+            file.delete();
+        }
+        Ok(())
+    }
+
+    /// Restarts a node with the same address and a new UID. Only the members file remains from the
+    /// previous run. A running node is crashed first.
     ///
     /// # Errors
     /// Returns [`NetworkError::NoSuchNode`] if the index is out of range, or the startup error if
@@ -456,7 +473,10 @@ impl Network {
     /// Returns a builder with the transport, the clock and the random numbers of a node.
     pub(super) fn node_builder(&self, node: usize) -> Result<NodeBuilder, NetworkError> {
         let fabric = Arc::clone(self.fabric());
-        let builder = Node::builder(SYSTEM).random_seed(fabric.next_random());
+        let file = self.inner.members_files.get(node).cloned().flatten();
+        let builder = Node::builder(SYSTEM)
+            .random_seed(fabric.next_random())
+            .on_simulated_machine(self.inner.reach, file);
         Ok(builder.wall_clock(self.clock(node)?).transport(NodeTransport { fabric, node }))
     }
 

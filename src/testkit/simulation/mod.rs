@@ -158,7 +158,8 @@ impl Simulation {
         Self { configure: Arc::new(both), ..self }
     }
 
-    /// Starts the hosts without a [lease backend](NodeBuilder::lease).
+    /// Starts the hosts with [members files](NodeBuilder::members_file) instead of a
+    /// [lease backend](NodeBuilder::lease).
     ///
     /// Such a cluster cannot recover from the permanent loss of a majority, so crashed hosts always
     /// return at their previous address.

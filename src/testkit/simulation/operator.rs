@@ -36,6 +36,8 @@ impl State {
                 ));
                 for &host in &outside {
                     self.kill(host);
+                    // The file would make the host wait for the same members again.
+                    drop(self.network.delete_members_file(host));
                 }
                 for &host in &outside {
                     self.start(host);

@@ -6,6 +6,7 @@ use super::{Joiner, Stage};
 use crate::address::Address;
 use crate::membership::discovery_responses::Answer;
 use crate::membership::explain::{JoinProgress, describe_uncounted, list, seconds};
+use crate::membership::machine::FormationRule;
 use crate::membership::sets::set_of;
 
 impl Joiner {
@@ -166,12 +167,20 @@ impl Joiner {
                  {remaining}, or longer if that cluster is seen again"
             ));
         }
-        (!rejoining.is_empty() && !self.has_formation_command).then(|| {
-            format!(
+        if !rejoining.is_empty() && !self.has_formation_command {
+            return Some(format!(
                 "cluster formation is left to former members that are also in no cluster ({}): \
                  run `explain` on those nodes to see what they are waiting for",
                 list(&rejoining)
-            )
+            ));
+        }
+        let silent = self.unaccounted_seeds();
+        let reason = match self.rule {
+            FormationRule::MembersFile => "its members file has no usable record",
+            _ => "a seed that does not refuse connections may be a paused member",
+        };
+        (!silent.is_empty()).then(|| {
+            format!("this first seed waits for an answer from {}, because {reason}", list(&silent))
         })
     }
 

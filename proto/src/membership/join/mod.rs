@@ -21,6 +21,9 @@
 //! clusters could never merge. No silence is long enough in this case, and the other seeds must
 //! also have matching settings.
 //!
+//! The node's [`FormationRule`] may demand more than silence. A node with a members file needs a
+//! reply from every other seed. On one machine, a seed may also prove absent by a failed dial.
+//!
 //! A former member knows more than its seeds, and follows separate rules ([`RejoinState`]). With a
 //! lease backend, these rules only save time: any seed or former member that finds no cluster asks
 //! for the lease.
@@ -43,6 +46,7 @@ use std::time::Instant;
 
 use super::cluster_id::ClusterId;
 use super::discovery_responses::DiscoveryResponses;
+use super::machine::FormationRule;
 use super::rejoin_state::{FormationGroup, RejoinState};
 use super::seed_list::SeedList;
 use super::settings::JoinSettings;
@@ -70,6 +74,9 @@ pub(super) enum JoinStep {
 pub(super) struct Joiner {
     self_address: Address,
     settings: JoinSettings,
+    pub(super) rule: FormationRule,
+    /// The seeds on this machine at which no node runs.
+    absent: BTreeSet<Address>,
     /// The seeds as configured or given by a command.
     seed_list: SeedList,
     /// The seeds listed only by the latest join command, which may predate the current search.
@@ -139,6 +146,8 @@ impl Joiner {
         Self {
             self_address,
             settings,
+            rule: FormationRule::default(),
+            absent: BTreeSet::new(),
             seed_list: SeedList::default(),
             command_only_seeds: Vec::new(),
             is_started_by_command: false,

@@ -30,6 +30,7 @@ impl Joiner {
         (self.seed_list.begun, self.command_only_seeds) =
             (previous.seed_list.begun, previous.command_only_seeds);
         self.is_started_by_command = previous.is_started_by_command;
+        self.rule = previous.rule;
     }
 
     /// Replaces the seeds with their resolved addresses, and immediately contacts the new seeds.

@@ -155,6 +155,7 @@ impl Membership {
     /// because earlier silence proves nothing.
     pub fn handle_open(&mut self, now: Instant) {
         self.joiner.handle_open(now);
+        self.restart_first_work_delay(now);
         self.settle(now);
     }
 

@@ -34,7 +34,7 @@ impl Membership {
     #[doc(hidden)]
     #[must_use]
     pub fn last_unwarned(&self) -> Option<(Instant, UniqueAddress)> {
-        let mut last = None;
+        let mut last = self.first_seed.hold.clone();
         for (node, deadline) in &self.possibly_running {
             last = last.max(Some((*deadline, node.clone())));
         }

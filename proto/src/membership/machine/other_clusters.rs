@@ -51,6 +51,7 @@ impl Membership {
         if self.cluster == Some(cluster) {
             return;
         }
+        self.extend_first_work_delay(now, member);
         // The node is no longer trying to join.
         self.refused_joiners.remove(member.address());
         let is_kept_apart = self.keeps_apart();

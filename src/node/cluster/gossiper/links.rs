@@ -8,6 +8,8 @@ use crate::membership::machine::Phase;
 use crate::membership::member::Member;
 use crate::node::clock::now;
 use crate::node::observers::Observed;
+use crate::node::peer::Peer;
+use crate::transport::LinkErrorKind;
 
 impl Gossiper {
     pub(super) fn handle_node_event(&mut self, event: Observed<NodeEvent>) {
@@ -81,6 +83,25 @@ impl Gossiper {
             // that the members know of the end too.
             self.is_end_confirmed |= is_member;
         }
+    }
+
+    /// Tells a joining node at which seeds no node of its system runs. A paused process accepts the
+    /// connection and lets the handshake time out, so only the other failures count.
+    pub(super) fn report_dial_results(&mut self) {
+        if self.machine.phase() != Phase::Joining {
+            return;
+        }
+        let core = &self.core;
+        let is_refused = |peer: &Peer| {
+            let view = peer.view();
+            view.link.up_since.is_none()
+                && view.last_error_kind().is_some_and(|kind| kind != LinkErrorKind::Timeout)
+        };
+        self.machine.handle_dial_results(|seed| {
+            core.peers
+                .view(seed, is_refused)
+                .unwrap_or_else(|| !core.transports.contains_key(seed.scheme()))
+        });
     }
 
     /// Quarantines an incarnation that the cluster has removed.

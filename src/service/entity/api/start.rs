@@ -145,6 +145,9 @@ impl KindOptions {
         let core = Arc::clone(self.node.core());
         let kinds: Arc<KindRegistry> = core.slots.get().ok_or(EntitiesError::Stopped)?;
         let is_host = self.selector.includes(kinds.cluster.profile());
+        if is_host && kinds.cluster.needs_members_file() {
+            return Err(EntitiesError::NoMembersFile { kind: self.kind });
+        }
         if let Some(store) = self.store.as_ref().filter(|_| is_host) {
             id_types::check(store, &self.kind, &self.durable.collections)?;
         }

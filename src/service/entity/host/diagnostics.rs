@@ -238,6 +238,11 @@ impl Kind {
             return Some(waiting(reason).caused_by(Code::MemberNotUp));
         }
         let view = cluster.view().borrow().clone();
+        if let Some(reason) = view.describe_unguarded_founder() {
+            return Some(
+                self.problem(Code::EntitySuspended, format!("not started, because {reason}")),
+            );
+        }
         let awaits_roster = view.awaits_roster && view.is_in_good_standing();
         if !awaits_roster && !view.may_run_exclusive_work() {
             // Other members, if any are reachable, may have more accurate information.

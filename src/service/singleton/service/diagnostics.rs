@@ -17,12 +17,15 @@ impl Task {
         let state = self.singletons.cluster.state();
         let is_eligible = |member: &Member| self.config.selector.includes(member.profile());
         let is_joining = state.self_member().is_some_and(|member| member.status().is_entering());
+        let unguarded = self.singletons.cluster.view().borrow().describe_unguarded_founder();
         let problem = if self.actor.is_some() && self.starting.is_none() {
             None
         } else if self.groups.has_member(name) {
             // An earlier failure on this node would not explain a later outage.
             self.failure = None;
             None
+        } else if let Some(reason) = unguarded {
+            Some(self.unguarded_diagnostic(&reason))
         } else if let Some(host) = self.groups.handover_source(&self.core, name) {
             Some(self.handoff_diagnostic(host.address()))
         } else if self.failure.is_some() {
@@ -83,6 +86,15 @@ impl Task {
         self.problem(Code::SingletonWaiting, message)
     }
 
+    /// Reports that the cluster runs no work because of its founder, which needs an operator.
+    fn unguarded_diagnostic(&self, reason: &str) -> Diagnostic {
+        let code = Code::SingletonSuspended;
+        if self.core.log.admit_once(reason.to_owned()).is_some() {
+            tracing::error!(%code, reason, "singletons and entities do not start");
+        }
+        self.problem(code, format!("not started, because {reason}"))
+    }
+
     /// Reports where the singleton may be running, when no local condition prevents the singleton
     /// from starting.
     fn location_diagnostic(&self, is_joining: bool) -> Diagnostic {
@@ -97,6 +109,10 @@ impl Task {
         }
         let lost = self.singletons.cluster.view().borrow().lost.clone();
         if let Some((remaining, (_, lost))) = self.candidate.remaining_margin(now()).zip(lost) {
+            if lost == *state.own() {
+                let message = "waiting briefly for the members of an earlier cluster, if any";
+                return self.problem(Code::SingletonWaiting, message);
+            }
             let seconds = remaining.as_secs() + 1;
             let detail = format!(
                 "{seconds} s remaining for {}, unless its termination is confirmed first",

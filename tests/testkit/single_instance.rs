@@ -1,0 +1,301 @@
+//! Tests that a singleton never runs twice, also across clusters, in each configuration that
+//! accepts a singleton.
+#![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use tellwire::Node;
+use tellwire::diagnostic::Code;
+use tellwire::membership::Phase;
+use tellwire::node::cluster::UpError;
+use tellwire::node::{Actor, Context, NodeBuilder};
+use tellwire::settings::Preset;
+use tellwire::singleton::{Singleton, SingletonError};
+use tellwire::testkit::cluster::Seeds;
+use tellwire::testkit::network::NetworkBuilder;
+use tellwire::testkit::{Leases, Network};
+use tokio::time::{Instant, sleep};
+
+#[tokio::test(start_paused = true)]
+async fn restarted_seeds_cause_no_overlap_with_members_files() {
+    check_random_restarts(Guard::MembersFiles).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn restarted_seeds_cause_no_overlap_on_one_machine() {
+    check_random_restarts(Guard::OneMachine).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn restarted_seeds_cause_no_overlap_with_backend() {
+    check_random_restarts(Guard::Backend).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn members_find_restarted_seeds_on_one_machine_in_time() {
+    let (network, runs) = start_hosts(lan(5).seeds([0, 1]).on_one_machine()).await;
+    for down_for in [0, 700, 20_000, 20_600, 21_300] {
+        for seed in [0, 1] {
+            network.crash(seed).await.unwrap();
+        }
+        sleep(Duration::from_millis(down_for)).await;
+        for seed in [0, 1] {
+            runs.host(&network.restart(seed).await.unwrap()).unwrap();
+        }
+        runs.wait_for_recovery(&network).await;
+        assert_eq!(runs.overlaps(), 0, "after {down_for} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_seed_on_one_machine_waits_for_silent_seed_but_not_for_absent_seed() {
+    let network = lan(2).seeds([0, 1]).on_one_machine().start().await.unwrap();
+    network.isolate(1).unwrap();
+    let first = network.restart(0).await.unwrap();
+    sleep(MINUTE).await;
+    assert_eq!(first.cluster().phase(), Phase::Joining);
+
+    network.crash(1).await.unwrap();
+    network.recover();
+    until("the first seed forms a cluster", || first.cluster().phase() == Phase::Member).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_seed_without_record_waits_for_all_seeds_or_for_command() {
+    let network = lan(3).seeds([0, 1]).start().await.unwrap();
+    network.members().all_up(3).await;
+    for node in 0..3 {
+        network.crash(node).await.unwrap();
+    }
+    network.delete_members_file(0).unwrap();
+    let first = network.restart(0).await.unwrap();
+    sleep(5 * MINUTE).await;
+    assert_eq!(first.cluster().phase(), Phase::Joining);
+    let explanation = first.cluster().explain().await.unwrap().to_string();
+    assert!(explanation.contains("members file"), "{explanation}");
+
+    first.cluster().join([first.address()]).await.unwrap();
+    until("the first seed forms a cluster", || first.cluster().phase() == Phase::Member).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn singleton_is_refused_without_members_file() {
+    let network = lan(2).seeds([0]).without_members_files(0..2).start().await.unwrap();
+    network.members().all_up(2).await;
+    for node in network.nodes() {
+        let error = Runs::default().host(&node).unwrap_err();
+        assert!(matches!(error, SingletonError::NoMembersFile { .. }), "{error}");
+        for remedy in ["members_file", "lease", "single_node"] {
+            assert!(error.to_string().contains(remedy), "{error}");
+        }
+    }
+}
+
+#[cfg(feature = "entities")]
+#[tokio::test(start_paused = true)]
+async fn kind_is_refused_without_members_file_unless_hosted_elsewhere() {
+    use tellwire::entity::EntitiesError;
+
+    let network = lan(1).seeds([0]).without_members_files([0]).start().await.unwrap();
+    let node = network.node(0).unwrap();
+    let kind = || node.entities::<u64, _>("idle", |_| Idle);
+    assert!(matches!(kind().start(), Err(EntitiesError::NoMembersFile { .. })));
+    kind().role("host").start().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn cluster_formed_without_members_file_runs_no_work() {
+    let network = lan(3).seeds([0, 1]).without_members_files([0]).start().await.unwrap();
+    let runs = Runs::default();
+    for host in [1, 2] {
+        runs.host(&network.node(host).unwrap()).unwrap();
+    }
+    sleep(MINUTE).await;
+    assert_eq!(runs.started(), 0);
+    let explanation = network.node(1).unwrap().cluster().explain().await.unwrap();
+    let founder = network.address(0).unwrap().to_string();
+    assert!(explanation.diagnostics().iter().any(|problem| {
+        problem.code == Code::SingletonSuspended && problem.message.contains(&founder)
+    }));
+
+    // A seed that merely joins needs no file.
+    network.restart(0).await.unwrap();
+    runs.wait_for_recovery(&network).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn single_node_without_members_file_works_and_admits_no_member() {
+    let each = |node, builder: NodeBuilder| if node == 0 { builder.single_node() } else { builder };
+    let network = Network::builder(2).without_members_files(0..2).each(each).start().await.unwrap();
+    let single = network.node(0).unwrap();
+    let runs = Runs::default();
+    runs.host(&single).unwrap();
+    until("the singleton runs", || runs.started() == 1).await;
+
+    let other = network.node(1).unwrap();
+    other.cluster().join([single.address()]).await.unwrap();
+    let error = other.cluster().when_up().await.unwrap_err();
+    assert!(matches!(error, UpError::Refused { .. }), "{error}");
+    assert!(error.to_string().contains("members file"), "{error}");
+
+    // The node does not merge with another cluster either.
+    other.cluster().join([other.address()]).await.unwrap();
+    until("a second cluster forms", || other.cluster().phase() == Phase::Member).await;
+    single.cluster().join([other.address()]).await.unwrap();
+    sleep(MINUTE).await;
+    assert_eq!(single.cluster().members().len(), 1);
+    assert_eq!(runs.started(), 1);
+}
+
+/// What keeps a second cluster from running work.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Guard {
+    MembersFiles,
+    OneMachine,
+    Backend,
+}
+
+/// Crashes any of the seeds, and restarts them after a random time, with or without a partition.
+/// Any node may lose its lease backend meanwhile.
+async fn check_random_restarts(guard: Guard) {
+    for seed in Seeds::from_environment(3).range() {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let size = rng.usize(3..=5);
+        let seeds = rng.usize(1..=3);
+        let builder = lan(size).seed(seed).seeds(0..seeds);
+        let backend = Leases::new();
+        let connections: Vec<_> = (0..size).map(|_| backend.another_way()).collect();
+        let leases = connections.clone();
+        let builder = match guard {
+            Guard::MembersFiles => builder,
+            Guard::OneMachine => builder.on_one_machine(),
+            Guard::Backend => builder
+                .without_members_files(0..size)
+                .each(move |index, node| node.preset(Preset::Lan).lease(leases[index].clone())),
+        };
+        let (network, runs) = start_hosts(builder).await;
+        for round in 0..3 {
+            let mut restarted: Vec<_> = (0..seeds).filter(|_| rng.u8(..4) > 0).collect();
+            rng.shuffle(&mut restarted);
+            for &node in &restarted {
+                network.crash(node).await.unwrap();
+            }
+            sleep(random_duration(&mut rng)).await;
+            // A machine has no partitions.
+            if guard != Guard::OneMachine && rng.u8(..4) > 0 {
+                let is_cut_off = |node: &usize| restarted.contains(node) != (rng.u8(..6) == 0);
+                let (one, other): (Vec<_>, Vec<_>) = (0..size).partition(is_cut_off);
+                network.split(&[&one, &other]).unwrap();
+            }
+            for &node in &restarted {
+                runs.host(&network.restart(node).await.unwrap()).unwrap();
+            }
+            for connection in &connections {
+                connection.set_away(rng.u8(..3) == 0);
+            }
+            sleep(random_duration(&mut rng)).await;
+            network.recover();
+            for connection in &connections {
+                connection.set_away(false);
+            }
+            runs.wait_for_recovery(&network).await;
+            assert_eq!(runs.overlaps(), 0, "TELLWIRE_SEED={seed}, round {round}: {restarted:?}");
+        }
+    }
+}
+
+/// Draws a duration that is shorter than an eviction, shorter than a downing, or longer.
+fn random_duration(rng: &mut fastrand::Rng) -> Duration {
+    let limit = rng.choice([1_000, 15_000, 60_000, 60_000]).unwrap();
+    Duration::from_millis(rng.u64(..limit))
+}
+
+fn lan(size: usize) -> NetworkBuilder {
+    let builder = Network::builder(size).trace_lines(0).invariants(Vec::new());
+    builder.each(|_, node| node.preset(Preset::Lan))
+}
+
+/// Starts a cluster in which every node is on standby for the singleton.
+async fn start_hosts(builder: NetworkBuilder) -> (Network, Runs) {
+    let network = builder.start().await.unwrap();
+    let runs = Runs::default();
+    for node in network.nodes() {
+        runs.host(&node).unwrap();
+    }
+    runs.wait_for_recovery(&network).await;
+    (network, runs)
+}
+
+/// The counters that all runs of the singleton share.
+#[derive(Default, Clone)]
+struct Runs {
+    started: Arc<AtomicU32>,
+    /// The number of steps of the latest runs.
+    steps: Arc<AtomicU32>,
+    /// The number of steps that a run has taken after the start of a later run.
+    overlaps: Arc<AtomicU32>,
+}
+
+impl Runs {
+    fn host(&self, node: &Node) -> Result<Singleton, SingletonError> {
+        let runs = self.clone();
+        let singleton = node.singleton::<u64, _>("one", move |run| {
+            tokio::spawn(run.guard(runs.clone().work()));
+            Idle
+        });
+        singleton.start()
+    }
+
+    async fn work(self) {
+        let number = self.started.fetch_add(1, Ordering::Relaxed) + 1;
+        loop {
+            let counter = if self.started() == number { &self.steps } else { &self.overlaps };
+            counter.fetch_add(1, Ordering::Relaxed);
+            sleep(STEP).await;
+        }
+    }
+
+    fn started(&self) -> u32 {
+        self.started.load(Ordering::Relaxed)
+    }
+
+    fn overlaps(&self) -> u32 {
+        self.overlaps.load(Ordering::Relaxed)
+    }
+
+    /// Waits until all nodes are up in one cluster, and a run is working.
+    async fn wait_for_recovery(&self, network: &Network) {
+        let is_complete = |node: &Node| {
+            let members = node.cluster().members();
+            let is_up = |other: &Node| {
+                members.iter().any(|member| {
+                    *member.node() == other.unique_address() && member.up_number().is_some()
+                })
+            };
+            members.len() == network.size() && network.nodes().iter().all(is_up)
+        };
+        until("all nodes are up", || network.nodes().iter().all(is_complete)).await;
+        let steps = || self.steps.load(Ordering::Relaxed) + self.overlaps();
+        let before = steps();
+        until("the singleton works", || steps() > before + 30).await;
+    }
+}
+
+struct Idle;
+
+impl Actor<u64> for Idle {
+    async fn receive(&mut self, _: u64, _: &mut Context) {}
+}
+
+async fn until(description: &str, condition: impl Fn() -> bool) {
+    let deadline = Instant::now() + 5 * MINUTE;
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out waiting until {description}");
+        sleep(STEP).await;
+    }
+}
+
+const STEP: Duration = Duration::from_millis(100);
+const MINUTE: Duration = Duration::from_secs(60);
