@@ -138,7 +138,12 @@ impl Guest {
                 // no such member.
                 matches!(admin.down(&unknown).await, Err(AdminError::Refused { .. }))
             }
-            "dashboard" => serves_dashboard(server.page_address().unwrap(), self.host).await,
+            "dashboard" => {
+                let page = server.page_address().unwrap();
+                let url = admin.dashboard_url().await.ok().flatten();
+                let path = url.map_or("/".into(), |url| url.replace(&format!("http://{page}"), ""));
+                serves_dashboard(page, &path, self.host).await
+            }
             other => panic!("unknown column {other}"),
         }
     }
@@ -162,9 +167,9 @@ impl Guest {
 }
 
 /// Returns whether the dashboard serves a request with `host` in the `Host` header.
-async fn serves_dashboard(page: SocketAddr, host: &str) -> bool {
+async fn serves_dashboard(page: SocketAddr, path: &str, host: &str) -> bool {
     let mut stream = TcpStream::connect(page).await.unwrap();
-    let request = format!("GET / HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
+    let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut response = String::new();
     stream.read_to_string(&mut response).await.unwrap();
