@@ -18,8 +18,8 @@ class Kubernetes:
         selector: The label selector of the cluster's pods, such as `app=shop`, or `None` to use
             other seeds.
         port: The name or the number of the container port on which the members listen.
-        leases: Whether leases break ties and prevent a second cluster. Use the same value on all
-            members.
+        leases: Whether leases break ties and prevent a second cluster. An outage of the API server
+            then suspends singletons and entities. Use the same value on all members.
         protect_oldest: The name of this node's pod. If set, a Deployment deletes the pods of the
             oldest members last.
         url: The URL of the API server.
