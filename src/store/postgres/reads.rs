@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::timeout;
 use tokio_postgres::Row;
 
 use super::connection::link::{Arg, number};
@@ -50,16 +51,14 @@ impl PostgresBackend {
         args: Vec<Arg>,
     ) -> Result<Vec<Row>, StoreError> {
         let backend = Arc::clone(self);
-        self.block_on(async move {
-            let rows = tokio::time::timeout(DIAGNOSTIC_TIMEOUT, async {
-                let _permit = backend.read_permits.acquire().await;
-                backend.rows_once(QUERY_TIMEOUT, sql, &args).await.ok()
-            });
-            rows.await
-                .ok()
-                .flatten()
-                .ok_or_else(|| backend.target.error("the server is not responding"))
-        })
+        // The query outlives the wait, because only its own timeout cancels it on the server.
+        let query = self.runtime.spawn(async move {
+            let _permit = timeout(DIAGNOSTIC_TIMEOUT, backend.read_permits.acquire()).await.ok()?;
+            backend.rows_once(QUERY_TIMEOUT, sql, &args).await.ok()
+        });
+        let rows = self.block_on(async move { Ok(timeout(DIAGNOSTIC_TIMEOUT, query).await) })?;
+        let rows = rows.ok().and_then(Result::ok).flatten();
+        rows.ok_or_else(|| self.target.error("the server is not responding"))
     }
 
     /// Loads the names of these formats into the cache. The receiver of the records looks the names

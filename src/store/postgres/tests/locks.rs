@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
 use super::append;
@@ -101,6 +101,23 @@ async fn locked_entity_delays_neither_its_journal_nor_its_shard() {
     assert_eq!(other.await.unwrap(), Ok(Outcome::Written(3)));
     fixture.release();
     assert_eq!(locked.await.unwrap(), Ok(Outcome::Written(4)));
+}
+
+#[tokio::test]
+async fn diagnostic_query_that_waits_for_a_lock_is_cancelled_on_the_server() {
+    let Some(fixture) = Fixture::start().await else { return };
+    fixture.hold("LOCK TABLE tellwire.aside");
+    let store = fixture.store.clone();
+    let count = move || store.backend().count_parked("sales", "billing", 1);
+    spawn_blocking(count).await.unwrap().unwrap_err();
+    let waiting = "SELECT count(*) FROM pg_stat_activity \
+        WHERE wait_event_type = 'Lock' AND query LIKE 'SELECT count(*) FROM (%'";
+    let cancelled = async {
+        while fixture.run(waiting) != "0" {
+            sleep(Duration::from_millis(250)).await;
+        }
+    };
+    timeout(Duration::from_secs(60), cancelled).await.unwrap();
 }
 
 /// Two shards, each with its epoch.
