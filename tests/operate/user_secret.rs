@@ -17,7 +17,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
-use crate::common::{LONG, within};
+use crate::common::{LONG, association, pause, within};
 
 /// The environment of a user's processes.
 struct User {
@@ -136,9 +136,10 @@ async fn another_user_cannot_take_over_the_address_of_a_stopped_peer() {
     let mut successor = bob.serve(&[(ENDPOINT, &endpoint), (OPEN, "1")]);
     successor.address().await;
     let refused = async {
-        // Earlier asks can fail because of the old link.
-        while !ask_back(&node, &address).await.unwrap_err().to_string().contains("secret") {
-            tokio::task::yield_now().await;
+        // The first asks can fail because of the old link.
+        while !association(&node, &address).last_failure.is_some_and(|why| why.contains(FILE)) {
+            ask_back(&node, &address).await.unwrap_err();
+            pause().await;
         }
     };
     within("the refusal", refused).await;

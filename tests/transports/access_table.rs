@@ -4,12 +4,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde::Serialize;
-use tellwire::Node;
-use tellwire::Store;
 use tellwire::admin::{Admin, AdminError};
 use tellwire::node::{Context, NodeBuilder, Peers};
-use tellwire::transport::{Identity, Tls};
+use tellwire::transport::{
+    Identity, Link, Listener, Privacy, TcpTransport, Tls, Transport, TransportError,
+};
 use tellwire::watch::Cause;
+use tellwire::{Address, Endpoint, Node, Store};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -43,6 +44,29 @@ struct Guest {
     timeout: Duration,
 }
 
+/// A TCP transport on which a node does not offer the secret of its user.
+#[derive(Debug)]
+struct WithoutSecret(TcpTransport);
+
+#[async_trait::async_trait]
+impl Transport for WithoutSecret {
+    fn scheme(&self) -> &'static str {
+        self.0.scheme()
+    }
+
+    fn privacy(&self) -> Privacy {
+        Privacy::Local
+    }
+
+    async fn listen(&self, endpoint: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
+        self.0.listen(endpoint).await
+    }
+
+    async fn dial(&self, to: &Address) -> Result<Link, TransportError> {
+        self.0.dial(to).await
+    }
+}
+
 #[tokio::test]
 async fn permissions_match_documented_access_table() {
     let authority = Authority::new("the shop");
@@ -50,7 +74,9 @@ async fn permissions_match_documented_access_table() {
     let ca_file = folder.path().join("ca.pem");
     std::fs::write(&ca_file, authority.pem()).unwrap();
 
-    let tcp = |_| Node::builder(SYSTEM).listen("tcp://127.0.0.1:0");
+    let tcp = || Node::builder(SYSTEM).listen("tcp://127.0.0.1:0");
+    let stranger = || tcp().transport(WithoutSecret(TcpTransport::new()));
+    let open = tcp().allow_plaintext();
     let tls = |names: &[&str]| {
         let tls = Tls::new(authority.identity(names));
         Node::builder(SYSTEM).listen("tls://127.0.0.1:0").transport(tls)
@@ -62,8 +88,15 @@ async fn permissions_match_documented_access_table() {
     let local_host = "127.0.0.1";
     let remote_host = "web-1.shop";
     let rows = [
-        ("Any local user, at a `tcp://` node", tcp(host), tcp(host), local_host, LONG),
-        ("Anyone who reaches the port of a `tcp://` node", tcp(host), tcp(host), remote_host, LONG),
+        ("The same user, at a `tcp://` node", tcp(), tcp(), local_host, LONG),
+        ("Another local user, at a `tcp://` node", tcp(), stranger(), local_host, SHORT_TIMEOUT),
+        (
+            "Anyone, at a `tcp://` node with `allow_plaintext()`",
+            open,
+            stranger(),
+            remote_host,
+            LONG,
+        ),
         ("Holder of a node certificate", tls(host), tls(host), remote_host, LONG),
         ("Holder of a client certificate", tls(host), client(laptop), remote_host, LONG),
         (
