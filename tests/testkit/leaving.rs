@@ -495,6 +495,9 @@ async fn node_that_reaches_no_member_does_not_report_partial_reachability() {
     let last = network.node(1).unwrap().cluster();
     network.crash(0).await.unwrap();
     sleep(Duration::from_secs(2)).await;
+    // With its file, the restarted node would form the next cluster.
+    network.crash(2).await.unwrap();
+    network.delete_members_file(2).unwrap();
     network.restart(2).await.unwrap();
     for _ in 0..40 {
         sleep(Duration::from_secs(1)).await;

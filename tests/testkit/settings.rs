@@ -39,11 +39,14 @@ fn with_minimum(members: usize, node: NodeBuilder) -> NodeBuilder {
     node.cluster_settings(settings)
 }
 
-/// Isolates and restarts the first seed, so that the seed forms a second cluster. The partition
-/// remains.
+/// Isolates the first seed, restarts it with an empty disk, and tells it to form a second cluster.
+/// The partition remains.
 async fn form_second_cluster(network: &Network) {
     network.isolate(0).unwrap();
-    network.restart(0).await.unwrap();
+    network.crash(0).await.unwrap();
+    network.delete_members_file(0).unwrap();
+    let seed = network.restart(0).await.unwrap();
+    seed.cluster().join([seed.address()]).await.unwrap();
     sleep(LONG).await;
     assert_eq!(network.node(0).unwrap().cluster().members().len(), 1);
 }
@@ -586,7 +589,10 @@ async fn pending_admin_query_does_not_delay_shutdown() {
 
 #[tokio::test(start_paused = true)]
 async fn first_seed_does_not_count_own_pause_towards_seed_timeout() {
-    let network = start(3, |_, node| node.preset(Preset::Lan)).await;
+    let network = Network::builder(3).seeds([0, 1]).without_members_files(0..3);
+    let network = network.each(|_, node| node.preset(Preset::Lan)).invariants(Vec::new());
+    let network = network.start().await.unwrap();
+    sleep(LONG).await;
     network.isolate(0).unwrap();
     network.restart(0).await.unwrap();
     sleep(Duration::from_secs(1)).await;
@@ -677,7 +683,7 @@ async fn reformed_cluster_reports_that_downed_member_still_runs() {
 async fn lone_member_reports_unreachable_seed_while_another_seed_runs() {
     let each = |_, node: NodeBuilder| node.preset(Preset::Lan).admin(Peers::Any);
     let network = Network::builder(5).seeds([0, 1, 2]).each(each).invariants(Vec::new());
-    let network = network.start().await.unwrap();
+    let network = network.without_members_files(0..5).start().await.unwrap();
     sleep(LONG).await;
     network.node(1).unwrap().cluster().leave().await.unwrap();
     network.split(&[&[0, 1], &[2, 3, 4]]).unwrap();
