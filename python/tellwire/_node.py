@@ -58,8 +58,9 @@ class Node(HostingMethods, QueryMethods):
         system: The system name. Nodes communicate only with nodes of the same system.
         database: The URL of the database that stores the node's entities and tasks. With a
             `postgres://` URL, all processes of the system find each other there, encrypt their
-            links and form one cluster, without `listen`, `seeds` or `tls`. With `file:PATH`, the
-            node runs alone.
+            links and form one cluster, without `listen`, `seeds` or `tls`. A remote server needs a
+            valid certificate; `?sslrootcert=FILE` names a private CA. With `file:PATH`, the node
+            runs alone.
         listen: The endpoint to listen on, such as `tcp://127.0.0.1:2551`. Without a database, the
             default is a free loopback port, which is allowed only if all seeds are on this machine.
         advertise: The endpoint that peers dial, if different from `listen`.
