@@ -52,5 +52,6 @@ mod store;
 mod store_fixtures;
 #[cfg(feature = "store")]
 mod sync;
+mod unused_peers;
 mod watch;
 mod wrapped_sinks;

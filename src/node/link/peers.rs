@@ -41,12 +41,17 @@ impl Core {
         // the peer as unused.
         let (peer, is_new) = self.peers.add(Arc::clone(&created));
         if is_new {
-            let machine = Association::new(
+            let mut machine = Association::new(
                 self.settings.association.clone(),
                 self.identity(),
                 address.clone(),
                 self.entropy.next_u64(),
             );
+            let inherited = peer.quarantine.lock().clone();
+            if let Some(quarantine) = inherited {
+                machine.restore_quarantine(quarantine);
+                peer.view().state = machine.state();
+            }
             let driver = Driver::new_link(Arc::clone(self), created, machine, receiver);
             let span = tracing::info_span!("association", peer = %address);
             self.tasks.spawn_driver(driver.run().instrument(span));

@@ -7,6 +7,7 @@ pub(crate) mod delayed_ack;
 pub(crate) mod encode;
 pub(crate) mod input;
 pub(crate) mod negotiation;
+mod quarantines;
 pub(crate) mod recv_window;
 pub(crate) mod refusals;
 pub(crate) mod reply_formats;
@@ -30,6 +31,7 @@ use tokio::sync::{Notify, mpsc};
 pub(crate) use self::view::AssociationView;
 use crate::address::{Address, UniqueAddress};
 use crate::association::control::{ControlPdu, MAX_ACCOUNTS_TOLD};
+use crate::association::quarantine::SavedQuarantine;
 use crate::association::{AssociationState, LinkId};
 use crate::event::Reason;
 use crate::format::Interned;
@@ -64,6 +66,8 @@ pub(crate) struct Peer {
     /// The unreported refusals from before either node changed its incarnation.
     carried_refusals: Mutex<Refusals>,
     view: Mutex<AssociationView>,
+    /// The quarantine as of the last time without a link, which the table keeps after an eviction.
+    pub(crate) quarantine: Mutex<Option<SavedQuarantine>>,
     started: Instant,
     /// The time of the last read from the active link, in nanoseconds since `started`.
     last_read_nanos: AtomicU64,
@@ -124,6 +128,7 @@ impl Peer {
             carried_refusals: Mutex::default(),
             recv_window: Mutex::new(RecvWindow::new(&settings.inbound)),
             view: Mutex::new(AssociationView::default()),
+            quarantine: Mutex::default(),
             started: now(),
             last_read_nanos: AtomicU64::new(0),
             max_message: AtomicU32::new(max_message),
@@ -142,10 +147,7 @@ impl Peer {
     }
 
     /// Returns whether the peer can be evicted, because the peer has no traffic and no outstanding
-    /// handles.
-    ///
-    /// Quarantined peers can be evicted too. Otherwise, permanently downed peers would fill the
-    /// table.
+    /// handles. A quarantined peer can be evicted too, because the table keeps its quarantine.
     pub(crate) fn is_unused(self: &Arc<Self>) -> bool {
         let Some(inputs) = &self.inputs else { return false };
         let state = self.view().state;

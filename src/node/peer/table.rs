@@ -5,12 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use dashmap::mapref::entry::Entry;
-use dashmap::mapref::multiple::RefMulti;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::Peer;
+use super::quarantines::EvictedQuarantines;
 use crate::address::{Address, Uid, UniqueAddress};
-use crate::association::AssociationState;
 use crate::deterministic::{DashMap, dash_map};
 use crate::node::ask::unanswered::Unanswered;
 use crate::node::observers::Counters;
@@ -20,6 +19,8 @@ pub(crate) struct PeerTable {
     /// The entry for this node itself, used for local delivery.
     local: Arc<Peer>,
     by_address: DashMap<Address, Arc<Peer>>,
+    /// Changed only while the address is locked in `by_address`, so that a quarantine has no gap.
+    quarantines: Mutex<EvictedQuarantines>,
     /// The UID and address of each peer whose link is up.
     uids: DashMap<Uid, Address>,
     /// The addresses that are currently being dialed for an identity check.
@@ -50,6 +51,7 @@ impl PeerTable {
         Self {
             local,
             by_address,
+            quarantines: Mutex::default(),
             uids: dash_map(),
             identity_checks: Mutex::default(),
             evicted: EvictedMetrics::default(),
@@ -121,11 +123,15 @@ impl PeerTable {
     }
 
     /// Inserts a peer unless the address already has an entry. Returns the entry for the address,
-    /// and whether the entry is new.
+    /// and whether the entry is new. A new entry inherits the quarantine of an evicted one.
     pub(crate) fn add(&self, peer: Arc<Peer>) -> (Arc<Peer>, bool) {
         match self.by_address.entry(peer.address.clone()) {
             Entry::Occupied(existing) => (Arc::clone(existing.get()), false),
-            Entry::Vacant(slot) => (Arc::clone(&slot.insert(peer)), true),
+            Entry::Vacant(slot) => {
+                let inherited = self.quarantines.lock().remove(&peer.address);
+                *peer.quarantine.lock() = inherited;
+                (Arc::clone(&slot.insert(peer)), true)
+            }
         }
     }
 
@@ -135,27 +141,28 @@ impl PeerTable {
     /// Without eviction, addresses that connected only once, or that a dialer made up, would block
     /// new peers permanently.
     pub(crate) fn evict_to_fit(&self, limit: usize) -> bool {
-        let unused = |entry: &RefMulti<'_, Address, Arc<Peer>>| entry.value().is_unused();
-        let is_quarantined = |peer: &Peer| peer.view().state == AssociationState::Quarantined;
-        let peers = || self.by_address.iter();
         // Loop, because another thread may take the freed slot or start using the chosen peer.
         while self.len() > limit {
-            // Evict quarantined peers last.
-            let preferred = peers().find(|entry| unused(entry) && !is_quarantined(entry.value()));
-            let preferred = preferred.map(|entry| entry.key().clone());
-            let fallback = || peers().find(unused).map(|entry| entry.key().clone());
-            let Some(address) = preferred.or_else(fallback) else { return false };
+            let unused = self.by_address.iter().find(|entry| entry.value().is_unused());
+            let Some(address) = unused.map(|entry| entry.key().clone()) else { return false };
             self.evict(&address);
         }
         true
     }
 
-    /// Evicts a peer if the peer is unused.
+    /// Evicts a peer if the peer is unused, and keeps only its quarantine.
     pub(crate) fn evict(&self, address: &Address) {
-        if let Some((_, peer)) = self.by_address.remove_if(address, |_, peer| peer.is_unused()) {
-            self.evicted.add(&peer);
-            peer.stop();
+        let Entry::Occupied(entry) = self.by_address.entry(address.clone()) else { return };
+        if !entry.get().is_unused() {
+            return;
         }
+        let quarantine = entry.get().quarantine.lock().take();
+        if let Some(quarantine) = quarantine {
+            self.quarantines.lock().insert(address.clone(), quarantine);
+        }
+        let peer = entry.remove();
+        self.evicted.add(&peer);
+        peer.stop();
     }
 
     /// Returns the connected peer that has `uid`.

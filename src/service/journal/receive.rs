@@ -317,7 +317,9 @@ impl JournalReceiver {
         let subscription = Arc::new(subscription);
         let mut subscriptions = self.subscriptions.lock();
         if !subscriptions.knows_peer(&peer.address) {
-            subscriptions.remove_peers(|known| core.peers.get(known).is_none());
+            // The entries of a node outlast its peer, because its journal may return elsewhere.
+            subscriptions
+                .remove_peers(|known| known.is_nowhere() && core.peers.get(known).is_none());
             subscriptions.limit_disconnected(|known| core.live_incarnation(known).is_none());
         }
         Ok(subscriptions.add(&peer.address, id, Arc::clone(&subscription)).then_some(subscription))

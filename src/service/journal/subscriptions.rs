@@ -2,7 +2,7 @@
 //! create the entries, so the table is bounded.
 //!
 //! ```text
-//! accepted batch ─▶ entry ─▶ removed with its actor or its peer,
+//! accepted batch ─▶ entry ─▶ removed with its actor, with its client or with all departed nodes,
 //!                            or evicted for a newer entry of the same peer
 //! ```
 //!
@@ -204,11 +204,11 @@ impl Subscriptions {
     /// Removes the entries of all peers without a link once their total exceeds
     /// `MAX_DISCONNECTED_ENTRIES`.
     ///
-    /// A departed node remains in the peer table until its slot is needed, and may reconnect under
-    /// any number of addresses.
+    /// A departed node may reconnect under any number of addresses, so a peer counts even if it has
+    /// no entries.
     pub(super) fn limit_disconnected(&mut self, is_disconnected: impl Fn(&Address) -> bool) {
         let disconnected = self.by_peer.iter().filter(|(peer, _)| is_disconnected(peer));
-        if disconnected.map(|(_, usage)| usage.entries.len()).sum::<usize>()
+        if disconnected.map(|(_, usage)| usage.entries.len().max(1)).sum::<usize>()
             > MAX_DISCONNECTED_ENTRIES
         {
             self.remove_peers(is_disconnected);

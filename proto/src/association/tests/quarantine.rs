@@ -1,12 +1,15 @@
 //! Quarantine scenarios: a quarantined incarnation is refused, but its successor is accepted.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::pair::{DialOutcome, Pair};
 use super::{ADA, BOB, Side};
-use crate::address::Uid;
-use crate::association::AssociationState;
+use crate::address::{Uid, UniqueAddress};
+use crate::association::control::Refusal;
+use crate::association::quarantine::FenceCause;
+use crate::association::{Association, AssociationState};
 use crate::event::Reason;
+use crate::settings::AssociationSettings;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -34,6 +37,33 @@ fn quarantine_blocks_messages_in_both_directions() {
         assert!(pair.has_given_up(1 - side, Reason::HandshakeRefused));
         assert_eq!(pair.open_wires(), 0);
     }
+}
+
+#[test]
+fn restored_quarantine_keeps_only_final_entries_after_a_renewal() {
+    let pair = Pair::up(ADA);
+    let [own, peer] = [ADA, BOB].map(|side| pair.drivers[side].identity.clone());
+    let association = |identity| {
+        Association::new(AssociationSettings::default(), identity, peer.local.address().clone(), 0)
+    };
+    let uids = [Uid::new(1), Uid::new(2)];
+    let mut evicted = association(own.clone());
+    assert!(evicted.save_quarantine().is_none());
+    evicted.handle_quarantine(Instant::now(), uids[0], FenceCause::Removed);
+    evicted.handle_quarantine(Instant::now(), uids[1], FenceCause::Final);
+    let refusals = |identity| {
+        let mut successor = association(identity);
+        successor.restore_quarantine(evicted.save_quarantine().unwrap());
+        uids.map(|uid| successor.refusal_for(uid))
+    };
+    assert_eq!(
+        refusals(own.clone()),
+        [Some(Refusal::Quarantined), Some(Refusal::StaleIncarnation)]
+    );
+
+    let mut renewed = own.clone();
+    renewed.local = UniqueAddress::new(own.local.address().clone(), Uid::new(u64::MAX));
+    assert_eq!(refusals(renewed), [None, Some(Refusal::StaleIncarnation)]);
 }
 
 #[test]
