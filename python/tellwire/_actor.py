@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Any
 from tellwire import _native
 from tellwire._calls import BatchCall, Call
 from tellwire._context import Context
+from tellwire._decode_errors import without_values
 from tellwire._errors import MessageError
-from tellwire._formats import without_values
 from tellwire._gate import current_runner
 from tellwire._handlers import Handler, Shape, choose_handlers, functions_of, inspect_handler
 from tellwire._messages import kind_of

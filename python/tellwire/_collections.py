@@ -6,8 +6,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Generic, TypedDict, TypeVar
 
+from tellwire._decode_errors import without_values
 from tellwire._errors import ReadError, safe_str
-from tellwire._formats import without_values
 from tellwire._messages import kinds_of
 from tellwire._trees import Encoded
 

@@ -10,7 +10,6 @@ import dataclasses
 import enum
 import functools
 import math
-import re
 import sys
 import typing
 from collections.abc import Callable, Iterable, Iterator
@@ -20,7 +19,8 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec import inspect as shapes
 
-from tellwire._errors import MessageError, safe_str
+from tellwire._decode_errors import UndecodableError, without_quoted_errors, without_values
+from tellwire._errors import MessageError
 from tellwire._numbers import finite_encoder, whole_float_decoder
 from tellwire._unset_fields import mark_unset, restore_unset
 
@@ -123,6 +123,7 @@ def _msgspec_format(cls: Any, codec: str, needs: _Needs) -> _Coders:
     hook = _encode_with_arrays if _Needs.ARRAYS in needs else _encode_numpy
     encode = MODULES[codec].Encoder(enc_hook=hook).encode
     decode = whole_float_decoder(MODULES[codec].Decoder(cls, dec_hook=_decode_array).decode, codec)
+    decode = without_quoted_errors(decode, ())
     if codec == "json":
         return finite_encoder(encode, hook), decode
     if _Needs.TIMES_AS_TEXT not in needs:
@@ -139,9 +140,10 @@ def _pydantic_format(cls: Any, codec: str, needs: _Needs) -> _Coders:
 
     def encode_model(model: Any) -> Any:
         # The output must pass validation again, so use aliases and omit computed fields.
+        # A warning would quote a wrong field, which the comparison reports anyway.
         is_binary = _Needs.BINARY in needs
         mode = "python" if is_binary else "json"
-        fields = model.model_dump(mode=mode, by_alias=True, round_trip=True)
+        fields = model.model_dump(mode=mode, by_alias=True, round_trip=True, warnings=False)
         if is_binary:
             fields = msgspec.to_builtins(fields, builtin_types=_BUFFERS, enc_hook=_encode_or_str)
         return encode(fields if codec == "json" else mark_unset(model, fields))
@@ -152,7 +154,21 @@ def _pydantic_format(cls: Any, codec: str, needs: _Needs) -> _Coders:
             restore_unset(model, payload)
         return model
 
-    return encode_model, decode_model
+    return encode_model, without_quoted_errors(decode_model, _field_names_in(cls))
+
+
+def _field_names_in(cls: Any) -> frozenset[str]:
+    """Return the names and aliases of the fields of a pydantic model, at any depth."""
+    schema, names = cls.__pydantic_core_schema__, set[str]()
+    for kind in ("model-fields", "typed-dict"):
+        names.update(
+            name for each in _schemas_with(schema, "type", kind) for name in each["fields"]
+        )
+    for kind in ("model-field", "typed-dict-field", "dataclass-field"):
+        for field in _schemas_with(schema, "type", kind):
+            own = (field.get("name"), field.get("validation_alias"))
+            names.update(name for name in own if isinstance(name, str))
+    return frozenset(names)
 
 
 def _has_entry(cls: Any, key: str, value: object) -> bool:
@@ -257,7 +273,7 @@ def _decode_array(_: Any, fields: Any) -> Any:
     """Create a read-only array on the decoded bytes. Arrays are the only custom type."""
     array = msgspec.convert(fields, _Array, builtin_types=_BUFFERS)
     if array.dtype not in _DTYPES:
-        raise ValueError("unsupported dtype of an array")
+        raise UndecodableError("unsupported dtype of an array")
     numpy = sys.modules["numpy"]
     dtype = numpy.dtype(array.dtype).newbyteorder("<")
     return numpy.frombuffer(array.data, dtype).reshape(array.shape)
@@ -298,18 +314,6 @@ def _compared_if_subclassed(fmt: Format, nested: set[type]) -> Format:
         return compared(message) if any(map(type.__subclasses__, nested)) else plain(message)
 
     return fmt._replace(encode=encode)
-
-
-def without_values(error: Any) -> str:
-    """Describe an error. Pydantic would quote the fields, and msgspec an invalid enum member."""
-    if not callable(getattr(error, "errors", None)):
-        return _INVALID_MEMBER.sub(r"\1\2", safe_str(error))
-    return "; ".join(f"{'.'.join(map(str, item['loc']))}: {item['msg']}" for item in error.errors())
-
-
-def quotes_values(error: Exception) -> bool:
-    """Return whether the text of a decoding error differs from that of `without_values`."""
-    return without_values(error) != safe_str(error)
 
 
 def first_difference(sent: Any, received: Any, location: str) -> str | None:
@@ -371,7 +375,6 @@ _pydantic_typed_dict_keys: Callable[[Any], list[frozenset[str]]] = functools.cac
 )
 MODULES: dict[str, Any] = {"messagepack": msgspec.msgpack, "json": msgspec.json}
 """The codecs by name, in order of preference."""
-_INVALID_MEMBER = re.compile(r"^(Invalid (?:enum )?value) .*?( - at `\$[^`]*`)?$", re.DOTALL)
 _BUFFERS = (bytes, bytearray, memoryview)
 _UNSUPPORTED = (shapes.CustomType, shapes.ExtType, shapes.RawType, shapes.MemoryViewType)
 _DTYPES = frozenset(

@@ -7,6 +7,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar, overload
 
 from tellwire import _native
+from tellwire._decode_errors import without_values
 from tellwire._errors import AskError, MessageError, TellError, UnexpectedReply, make
 from tellwire._formats import Format
 from tellwire._gate import check_attempt
@@ -543,7 +544,7 @@ def _wrong_field(fmt: Format, message: object) -> str | None:
     try:
         fmt.decode(payload)
     except Exception as error:
-        return f"{type(message).__name__}: {error}"
+        return f"{type(message).__name__}: {without_values(error)}"
     return None
 
 

@@ -17,6 +17,7 @@ from tellwire._attributes import (
     UndeclaredAttributes,
     shared_attributes,
 )
+from tellwire._decode_errors import without_values
 from tellwire._errors import MessageError, safe_str
 from tellwire._formats import (
     Format,
@@ -25,9 +26,7 @@ from tellwire._formats import (
     has_excluded_field,
     has_load_hook,
     is_pydantic,
-    quotes_values,
     type_name,
-    without_values,
 )
 from tellwire._lost_changes import find_lost_change
 from tellwire._messages import kind_of, kinds_of, members_of
@@ -115,8 +114,6 @@ class StoredClass:
         try:
             state = self.formats[wire_name].decode(payload)
         except Exception as error:
-            if not quotes_values(error):
-                raise
             raise MessageError(
                 f"failed to decode the {self.noun}: {without_values(error)}"
             ) from None

@@ -9,7 +9,8 @@ from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
 from tellwire import _native
-from tellwire._formats import type_name, without_values
+from tellwire._decode_errors import without_values
+from tellwire._formats import type_name
 from tellwire._messages import kinds_of, members_of, without_alias
 from tellwire._port import wait
 from tellwire._values import read_reply

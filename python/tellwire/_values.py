@@ -17,8 +17,9 @@ from typing import Any, Generic, TypeVar, Union
 import msgspec
 
 from tellwire import _native
+from tellwire._decode_errors import without_values
 from tellwire._errors import MessageError, UnexpectedReply
-from tellwire._formats import MODULES, Format, is_numpy, quotes_values, type_name, without_values
+from tellwire._formats import MODULES, Format, is_numpy, type_name
 from tellwire._messages import (
     Kind,
     declared,
@@ -98,7 +99,7 @@ def read_reply(answer: Any, expected: Any) -> Any:
     except Exception as error:
         wanted = "" if expected is None else f" as {type_name(expected)}"
         text = f"failed to decode the reply `{wire_name}`{wanted}: {without_values(error)}"
-        raise UnexpectedReply(text) from (None if quotes_values(error) else error)
+        raise UnexpectedReply(text) from None
 
 
 def read_declared(answer: Any, expected: Any, hint: Any) -> Any:

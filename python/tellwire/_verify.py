@@ -12,9 +12,9 @@ import msgspec
 
 from tellwire import _native
 from tellwire._collections import declaration_of
+from tellwire._decode_errors import without_values
 from tellwire._entities import HostedKind
 from tellwire._errors import MessageError, safe_str
-from tellwire._formats import without_values
 from tellwire._messages import declared, format_named
 from tellwire._trees import Encoded
 
