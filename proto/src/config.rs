@@ -336,7 +336,7 @@ mod tests {
             let mut settings = Settings::from(preset);
             let mut cluster = ClusterSettings::from(preset);
             settings.association.give_up_after = Duration::MAX;
-            settings.association.max_link_age = Some(Duration::from_secs(90));
+            settings.association.drain_timeout = Duration::from_secs(90);
             settings.outbox.max_bytes += 1;
             settings.state.push_to = PushTo::Members(3);
             cluster.weakly_up_after = None;
@@ -350,15 +350,15 @@ mod tests {
     #[test]
     fn partial_human_readable_input_overrides_defaults() {
         let text = json!({
-            "association": { "ping-interval": "1m 30s", "give_up_after": "forever", "max_link_age": "1d" },
+            "association": { "ping-interval": "1m 30s", "give_up_after": "forever" },
             "outbox": { "max_bytes": "2 MB", "max_bulk_bytes": 65536 },
-            "cluster": { "when_downed": "shut-down" },
+            "cluster": { "when_downed": "shut-down", "weakly_up_after": "1d" },
         });
         let settings: Settings = serde_json::from_value(text).unwrap();
         let mut expected = Settings::default();
         expected.association.ping_interval = Duration::from_secs(90);
         expected.association.give_up_after = Duration::MAX;
-        expected.association.max_link_age = Some(Duration::from_secs(86_400));
+        expected.cluster.weakly_up_after = Some(Duration::from_secs(86_400));
         (expected.outbox.max_bytes, expected.outbox.max_bulk_bytes) = (2 << 20, 65_536);
         expected.cluster.when_downed = WhenDowned::ShutDown;
         assert_eq!(settings, expected);
@@ -383,7 +383,7 @@ mod tests {
                 "unknown setting `colour`; expected one of: association, outbox",
             ),
             (json!({ "association": { "ping_interval": 5 } }), "expected a duration with a unit"),
-            (json!({ "association": { "max_link_age": 0 } }), "expected a duration with a unit"),
+            (json!({ "cluster": { "weakly_up_after": 0 } }), "expected a duration with a unit"),
             (
                 json!({ "association": { "ping_interval": "5 potatoes" } }),
                 "\"5 potatoes\", expected a duration",

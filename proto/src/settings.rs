@@ -81,16 +81,6 @@ pub struct AssociationSettings {
     ///
     /// Default: 5 s.
     pub drain_timeout: Duration,
-    /// Age at which a link is replaced by a new link with the current certificate. No tell is lost.
-    /// The old link closes once no ask is pending, and after twice this age at the latest; an ask
-    /// in flight at that moment fails with [`Reason::LinkLost`](crate::event::Reason::LinkLost).
-    ///
-    /// Links from clients are not replaced, because a client cannot be dialed. However, every link
-    /// closes within this time after the peer's certificate expires or its certificate authority is
-    /// removed.
-    ///
-    /// Default: `None` (never). Range: at least 1 min.
-    pub max_link_age: Option<Duration>,
 }
 
 /// Limits on the messages queued for each peer.
@@ -297,7 +287,6 @@ impl Default for AssociationSettings {
             ping_interval: Duration::from_secs(3),
             liveness_timeout: Duration::from_secs(10),
             drain_timeout: Duration::from_secs(5),
-            max_link_age: None,
         }
     }
 }
@@ -521,7 +510,6 @@ impl Settings {
             ping_interval: Duration::from_secs(1),
             liveness_timeout: Duration::from_secs(4),
             drain_timeout: Duration::from_secs(2),
-            max_link_age: None,
         };
         Self { association, ..Self::lan() }
     }
@@ -553,7 +541,6 @@ impl Settings {
             ping_interval: Duration::from_secs(10),
             liveness_timeout: Duration::from_secs(30),
             drain_timeout: Duration::from_secs(15),
-            max_link_age: None,
         };
         Self { association, ..Self::lan() }
     }
@@ -567,7 +554,6 @@ settings_serde! {
     AssociationSettings {
         connect_timeout: Time, handshake_timeout: Time, backoff_min: Time, backoff_max: Time,
         give_up_after: Time, ping_interval: Time, liveness_timeout: Time, drain_timeout: Time,
-        max_link_age: TimeOrNever,
     }
     OutboxSettings {
         max_bytes: Size, max_bulk_bytes: Size, max_frames: Plain, max_control_bytes: Size,

@@ -18,6 +18,8 @@ use crate::address::{Address, Endpoint};
 pub(crate) struct MockCertificates {
     net: InProcessNetwork,
     next_certificate: NextCertificate,
+    /// Whether dialled peers present a certificate too.
+    certifies_dialled: bool,
 }
 
 /// A callback that returns the certificate of the next peer, if any.
@@ -35,6 +37,7 @@ pub(crate) fn client_certificate() -> PeerCertificate {
         is_revocable: false,
         subject,
         revalidate: Box::new(|| None),
+        is_own_renewed: Box::new(|| false),
     }
 }
 
@@ -43,7 +46,16 @@ impl MockCertificates {
         net: &InProcessNetwork,
         next_certificate: impl Fn() -> Option<PeerCertificate> + Send + Sync + 'static,
     ) -> Self {
-        Self { net: net.clone(), next_certificate: Arc::new(next_certificate) }
+        Self {
+            net: net.clone(),
+            next_certificate: Arc::new(next_certificate),
+            certifies_dialled: false,
+        }
+    }
+
+    /// Lets dialled peers present a certificate too.
+    pub(crate) fn in_both_directions(self) -> Self {
+        Self { certifies_dialled: true, ..self }
     }
 }
 
@@ -66,11 +78,12 @@ impl Transport for MockCertificates {
     }
 
     async fn dial(&self, to: &Address) -> Result<Link, TransportError> {
-        if (self.next_certificate)().is_some_and(|certificate| certificate.is_client_only) {
+        let certificate = (self.next_certificate)();
+        if certificate.as_ref().is_some_and(|certificate| certificate.is_client_only) {
             let source = io::Error::other("the certificate of the peer is client-only");
             return Err(TransportError::Unreachable { endpoint: to.endpoint(), source });
         }
-        self.net.dial(to).await
+        Ok(certify(self.net.dial(to).await?, certificate.filter(|_| self.certifies_dialled)))
     }
 }
 
@@ -89,11 +102,15 @@ impl Listener for MockListener {
 
     async fn accept(&mut self) -> Result<Link, TransportError> {
         let link = self.listener.accept().await?;
-        let Some(certificate) = (self.next_certificate)() else { return Ok(link) };
-        let names = PeerNames::default();
-        names.record(certificate);
-        Ok(link.with_peer_names(names))
+        Ok(certify(link, (self.next_certificate)()))
     }
 }
 
 debug_by!(MockListener, |mock| mock.listener);
+
+fn certify(link: Link, certificate: Option<PeerCertificate>) -> Link {
+    let Some(certificate) = certificate else { return link };
+    let names = PeerNames::default();
+    names.record(certificate);
+    link.with_peer_names(names)
+}

@@ -20,11 +20,13 @@ pub(crate) struct PeerCertificate {
     pub(crate) may_be: MayBe,
     /// Whether the certificate is valid only for a client, and not for a node that accepts links.
     pub(crate) is_client_only: bool,
-    /// Whether open links are revalidated even without `association.max_link_age`.
+    /// Whether this is a key whose revocation drops its links without a grace period.
     pub(crate) is_revocable: bool,
     /// The certificate's subject. The subject never grants access.
     pub(crate) subject: String,
     pub(crate) revalidate: Revalidate,
+    /// Returns whether this node has replaced the certificate that it presented to the peer.
+    pub(crate) is_own_renewed: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 /// A callback that revalidates the certificate and returns the reason for a rejection, if any. A
@@ -52,6 +54,7 @@ impl PeerNames {
             is_revocable: false,
             subject,
             revalidate: Box::new(|| None),
+            is_own_renewed: Box::new(|| false),
         });
     }
 
@@ -89,6 +92,11 @@ impl PeerNames {
     /// certificate is still acceptable.
     pub(crate) fn revalidate(&self) -> Option<String> {
         (self.0.get()?.revalidate)()
+    }
+
+    /// Returns whether this node has replaced the certificate that it presented to the peer.
+    pub(crate) fn is_own_renewed(&self) -> bool {
+        self.0.get().is_some_and(|certificate| (certificate.is_own_renewed)())
     }
 
     /// Returns whether the peer has presented a certificate, with or without names.
@@ -227,6 +235,7 @@ mod tests {
                 is_revocable: false,
                 subject,
                 revalidate: Box::new(|| None),
+                is_own_renewed: Box::new(|| false),
             });
             assert_eq!(peer.describe_owner(), owner);
         }

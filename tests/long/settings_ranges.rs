@@ -98,9 +98,6 @@ async fn node_duration_settings_work_or_are_rejected_at_boundaries() {
             },
         ),
         ("association.drain_timeout", ZERO, FOREVER, "", |s, v| s.association.drain_timeout = v),
-        ("association.max_link_age", HOUR / 60, FOREVER, "60s..", |s, v| {
-            s.association.max_link_age = Some(v);
-        }),
     ];
     for row in rows {
         check(&Net::Tcp, row, [ZERO, FOREVER], Settings::local(), NodeBuilder::settings).await;

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::common::{
-    COMMON, Double, Doubled, LONG, Net, Note, Text, association, collector, event,
-    long_link_timeouts, next_dead_letter, on_each_transport, until, until_accounted, within,
+    COMMON, LONG, Net, Note, Text, association, collector, event, long_link_timeouts,
+    next_dead_letter, on_each_transport, until, until_accounted, within,
 };
 use async_trait::async_trait;
 use tellwire::address::{Address, Endpoint};
@@ -537,30 +537,3 @@ fn note(seq: u64) -> Note {
 /// The address at which the node behind the port mapping listens.
 const PRIVATE: &str = "mem://Test@private:1";
 static NO_CODECS: &[CodecEntry] = &[];
-
-#[tokio::test(start_paused = true)]
-async fn links_are_replaced_at_max_age_without_loss() {
-    let net = Net::Mem(InProcessNetwork::new());
-    let minute = Duration::from_secs(60);
-    let ada = net.node_with(|settings| settings.association.max_link_age = Some(minute)).await;
-    let bob = net.node().await;
-    let (notes, mut seen) = collector::<Note>();
-    let double = async |Double(number): Double, cx: &mut Context| cx.reply(&Doubled(2 * number));
-    bob.spawn("/user/double", double).unwrap();
-    let to_bob = ada.resolve(bob.register("/user/notes", notes).unwrap()).unwrap();
-    let doubler = ada.resolve(bob.path("/user/double").unwrap()).unwrap();
-    let mut sent = 0;
-    while association(&ada, &bob.address()).activations < 4 {
-        for _ in 0..100 {
-            to_bob.send(&note(sent)).await.unwrap();
-            sent += 1;
-        }
-        assert_eq!(doubler.ask::<_, Doubled>(&Double(sent), LONG).await, Ok(Doubled(2 * sent)));
-        tokio::time::sleep(Duration::from_millis(500)).await;
-        assert!(sent < 100_000, "the link was never replaced");
-    }
-    for seq in 0..sent {
-        assert_eq!(seen.next().await, note(seq));
-    }
-    assert_eq!(ada.stats().possibly_lost, 0);
-}

@@ -17,6 +17,8 @@ mod dns;
 mod lz4;
 #[cfg(feature = "quic")]
 mod quic;
+#[cfg(all(feature = "quic", feature = "tls"))]
+mod renewal;
 #[cfg(feature = "tls")]
 mod tls;
 

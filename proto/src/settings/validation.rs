@@ -76,8 +76,7 @@ impl AssociationSettings {
                 format_args!("{reason}"),
             );
         }
-        let age = self.max_link_age.unwrap_or(Duration::MAX);
-        ensure("association.max_link_age", age, ms(60_000)..)
+        Ok(())
     }
 }
 

@@ -1,56 +1,65 @@
-//! Link expiry: closes links because of their age or because a certificate has changed.
+//! Link expiry: closes links because a certificate or key has changed.
 //!
-//! A node closes a link in four cases. The first two apply only if `association.max_link_age` is
-//! set.
+//! A node closes a link in four cases.
 //!
-//! 1. **The link has reached its maximum age.** Links between listening nodes are closed at that
-//!    age, and are re-established with the current certificates. A client's link stays open,
-//!    because a client cannot be dialled.
-//! 2. **The peer's certificate is no longer valid.** Any link is closed within `max_link_age` after
-//!    the peer's certificate expires or the issuing authority is no longer trusted. A link to a
-//!    listening node is closed within seconds. If the members closed their links at different
-//!    times, downing could keep the node with the invalid certificate instead of the first member
-//!    that disconnected.
-//! 3. **This node's client certificate has been replaced with a node certificate.** A peer that has
+//! 1. **The peer's certificate is no longer valid,** because it has expired or its authority is no
+//!    longer trusted. A client's link is closed within a minute. A link between listening nodes is
+//!    closed within seconds: if the members closed their links at different times, downing could
+//!    keep the node with the invalid certificate instead of the first member that disconnected.
+//! 2. **The peer's key has been revoked** in the database. The link is dropped within seconds.
+//! 3. **This node's certificate has been renewed.** The node reconnects its links one at a time, so
+//!    that the first case does not close all of them when the previous certificate expires. A
+//!    client cannot be dialled, so its link stays open until the client finds the previous
+//!    certificate invalid, and reconnects.
+//! 4. **This node's client certificate has been replaced with a node certificate.** A peer that has
 //!    presented a client certificate is excluded from the cluster for as long as the link exists
-//!    (see `peer/client_certificate.rs`). The node therefore re-establishes its links.
-//! 4. **The peer's key has been revoked** in the database. The link is dropped within seconds.
+//!    (see `peer/client_certificate.rs`). The node therefore reconnects all links at once.
+//!
+//! [`watch`] decides that a link should close, and the writer closes it between two batches.
 
-use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::time::Duration;
+
+use tokio::sync::Semaphore;
 
 use super::{LinkContext, report};
 use crate::node::clock::now;
 use crate::node::peer::input::Input;
-use crate::transport::{LinkError, LinkErrorKind};
+use crate::transport::{LinkError, LinkErrorKind, PeerNames};
 
-/// Tracks a link's age, and decides when the link expires.
+/// The requests to close a link, as a set of bits that the writer reads with a single load.
+#[derive(Debug, Default)]
+pub(super) struct CloseRequests(AtomicU8);
+
+/// A request to close a link gracefully.
+#[derive(Clone, Copy)]
+enum Request {
+    /// Close once no ask is pending, because its reply would be lost.
+    WhenIdle = 1,
+    /// Like `WhenIdle`, but withdrawn at the end of the link's turn to reconnect.
+    DuringTurn = 2,
+    /// Close even if asks are pending.
+    Now = 4,
+}
+
+/// The writer's side of link expiry.
+#[derive(Default)]
 pub(super) struct LinkExpiry {
-    created_at: Instant,
-    max_age: Option<Duration>,
-    is_client_link: bool,
     /// The number of batches written since the link expired.
     overdue_batches: u8,
 }
 
-impl LinkExpiry {
-    pub(super) fn new(context: &LinkContext) -> Self {
-        let LinkContext { core, peer, .. } = context;
-        let is_client_link = peer.address.is_nowhere() || core.address().is_nowhere();
-        Self {
-            created_at: now(),
-            max_age: core.settings.association.max_link_age,
-            is_client_link,
-            overdue_batches: 0,
-        }
-    }
+/// The turn to reconnect with a renewed certificate, which one link of a node holds at a time.
+struct RenewalTurn(Semaphore);
 
+impl LinkExpiry {
     /// Returns whether the link should be closed now, before the next batch.
     ///
     /// An expired link still writes up to `MAX_OVERDUE_BATCHES` batches, because they may contain
     /// the reply to the last ask.
     pub(super) fn should_close(&mut self, context: &LinkContext) -> bool {
-        if !self.has_expired(context) {
+        if !has_expired(context) {
             self.overdue_batches = 0;
             return false;
         }
@@ -58,128 +67,117 @@ impl LinkExpiry {
         if self.overdue_batches <= MAX_OVERDUE_BATCHES && context.peer.outbox.writable_bytes() > 0 {
             return false;
         }
-        let LinkContext { peer, shared, .. } = context;
-        if shared.close_reason.get().is_none() {
-            let message = format!("this node closed the link {MAX_AGE_SUFFIX}");
-            shared.close_reason.get_or_init(|| LinkError::new(LinkErrorKind::Closed, message));
-            tracing::info!(
-                peer = %peer.address,
-                "closing a link that has reached `association.max_link_age`"
-            );
-        }
+        // All other causes have set their reason in advance, because they cannot be withdrawn.
+        context.shared.close_reason.get_or_init(renewal_reason);
         true
-    }
-
-    /// Returns the error to report for a link that the peer has closed gracefully, adding the cause
-    /// if the link expired.
-    pub(super) fn close_reason(&self, context: &LinkContext, error: LinkError) -> LinkError {
-        // Allow some slack, because the link may have started slightly earlier on the peer's side.
-        let is_old =
-            |max_age| !self.is_client_link && now() - self.created_at + POLL_INTERVAL >= max_age;
-        match context.shared.close_reason.get() {
-            Some(reason) => reason.clone(),
-            None if self.max_age.is_some_and(is_old) => {
-                LinkError::new(error.kind(), format!("{error} {MAX_AGE_SUFFIX}"))
-            }
-            None => error,
-        }
-    }
-
-    /// Returns whether the link has expired.
-    ///
-    /// Pending asks postpone the expiry for a limited time, because their replies would be lost.
-    fn has_expired(&self, context: &LinkContext) -> bool {
-        let treated_as_client_since = context.shared.treated_as_client_since.get();
-        let peer = &context.peer;
-        if self.max_age.is_none() && treated_as_client_since.is_none() {
-            return false;
-        }
-        let now = now();
-        let elapsed = |since: &Instant| now.saturating_duration_since(*since);
-        // One entry per cause of expiry: `None` if the cause does not apply, and otherwise whether
-        // the grace period for pending asks is over.
-        let grace_over = [
-            treated_as_client_since.map(|since| elapsed(since) >= ASK_GRACE_PERIOD),
-            self.max_age.and_then(|max_age| {
-                Some(
-                    elapsed(context.shared.certificate_invalid_since.get()?)
-                        >= phase_duration(context, max_age),
-                )
-            }),
-            self.max_age
-                .filter(|max_age| !self.is_client_link && elapsed(&self.created_at) >= *max_age)
-                .map(|max_age| elapsed(&self.created_at) >= max_age * 2),
-        ];
-        if grace_over == [None; 3] || peer.gate().active != Some(context.link) {
-            return false;
-        }
-        let has_pending_asks =
-            || peer.asks.len() > 0 || peer.unanswered.load(Ordering::Acquire) > 0;
-        grace_over.contains(&Some(true)) || !has_pending_asks()
     }
 }
 
-/// Closes the link once the peer's certificate is no longer valid.
-///
-/// Tries a graceful close first, and then drops the link unconditionally, because the peer could
-/// keep sending forever without reading.
-pub(super) async fn watch_peer_certificate(context: &LinkContext) {
-    let max_age = context.core.settings.association.max_link_age;
-    let names = &context.peer_names;
-    let (Some(max_age), Some(names)) = (max_age, names) else { return };
-    let phase = phase_duration(context, max_age);
+/// Watches the certificates of a link until the link has ended.
+pub(super) async fn watch(context: &LinkContext) {
+    let certified = async {
+        if let Some(names) = &context.peer_names {
+            tokio::join!(watch_peer(context, names), watch_renewal(context, names));
+        }
+    };
+    tokio::join!(certified, watch_own_usage(context));
+}
+
+fn has_expired(context: &LinkContext) -> bool {
+    let LinkContext { peer, shared, link, .. } = context;
+    let requests = shared.close_requests.0.load(Ordering::Acquire);
+    if requests == 0 || peer.gate().active != Some(*link) {
+        return false;
+    }
+    let has_pending_asks = || peer.asks.len() > 0 || peer.unanswered.load(Ordering::Acquire) > 0;
+    requests & Request::Now as u8 != 0 || !has_pending_asks()
+}
+
+/// Closes the link once the peer's certificate is no longer valid, or its key has been revoked.
+async fn watch_peer(context: &LinkContext, names: &PeerNames) {
     let fault = loop {
-        if has_ended_within(phase, context).await {
+        if has_ended_within(check_interval(context), context).await {
             return;
         }
         if let Some(fault) = names.revalidate() {
             break fault;
         }
     };
-    let reason = format!("the certificate of the peer {fault}");
+    if names.is_revocable() {
+        tracing::warn!(peer = %context.peer.address, "closing a link whose key was revoked");
+        let reason = format!("the key of the peer {fault}");
+        drop_link(context, LinkError::new(LinkErrorKind::Authentication, reason)).await;
+    } else {
+        close_invalid(context, format!("the certificate of the peer {fault}")).await;
+    }
+}
+
+/// Tries a graceful close first, and then drops the link unconditionally, because the peer could
+/// keep sending forever without reading.
+async fn close_invalid(context: &LinkContext, reason: String) {
+    let LinkContext { core, peer, shared, .. } = context;
     tracing::info!(
-        peer = %context.peer.address,
+        peer = %peer.address,
         reason,
         "closing a link because the peer's certificate is no longer valid"
     );
     let error = LinkError::new(LinkErrorKind::PeerCertificate, reason);
-    context.shared.close_reason.get_or_init(|| error.clone());
-    context.shared.certificate_invalid_since.get_or_init(now);
-    for _ in 0..2 {
-        context.shared.cork.wake();
-        if has_ended_within(phase, context).await {
-            return;
-        }
+    shared.close_reason.get_or_init(|| error.clone());
+    let is_client = core.address().is_nowhere();
+    let phase = if is_client || peer.address.is_nowhere() { CLIENT_PHASE } else { POLL_INTERVAL };
+    let has_ended = close_within(Request::WhenIdle, phase, context).await
+        || close_within(Request::Now, phase, context).await;
+    if !has_ended {
+        drop_link(context, error).await;
     }
-    report(context, Input::Lost { link: context.link, error, is_fault: false }).await;
-}
-
-/// Drops the link once the peer's key has been revoked.
-pub(super) async fn watch_peer_key(context: &LinkContext) {
-    let Some(names) = &context.peer_names else { return };
-    let interval =
-        if context.peer.address.is_nowhere() { CLIENT_KEY_INTERVAL } else { POLL_INTERVAL };
-    // A dialled link may start before the peer has been authenticated.
-    while names.is_revocable() || !names.is_authenticated() {
-        if has_ended_within(interval, context).await {
-            return;
-        }
-        if let Some(fault) = names.is_revocable().then(|| names.revalidate()).flatten() {
-            tracing::warn!(peer = %context.peer.address, "closing a link whose key was revoked");
-            let reason = format!("the key of the peer {fault}");
-            let error = LinkError::new(LinkErrorKind::Authentication, reason);
-            report(context, Input::Lost { link: context.link, error, is_fault: false }).await;
-            return;
-        }
+    if is_client {
+        // The peer may have a renewed certificate, and cannot dial this node.
+        redial_when_ended(context).await;
     }
 }
 
-/// Closes the link gracefully once this node, which presented a client certificate to the peer, has
-/// a node certificate.
+/// Reconnects the link once this node has a certificate other than the one that it presented.
+async fn watch_renewal(context: &LinkContext, names: &PeerNames) {
+    let LinkContext { core, peer, shared, .. } = context;
+    if peer.address.is_nowhere() {
+        return;
+    }
+    while !names.is_own_renewed() {
+        if has_ended_within(POLL_INTERVAL, context).await {
+            return;
+        }
+    }
+    if names.is_client_only() {
+        // The peer listens, but its certificate cannot answer a dial.
+        return;
+    }
+    let deadline = now() + RENEWAL_GRACE_PERIOD;
+    let turns = core.slots.get_or_init(|| Arc::new(RenewalTurn(Semaphore::new(1))));
+    // The semaphore is fair, so a busy link lets the other links go first after each attempt.
+    while let Some(Ok(_turn)) = context.closing.run_until_cancelled(turns.0.acquire()).await {
+        let request = if now() < deadline { Request::DuringTurn } else { Request::Now };
+        let has_ended = close_within(request, POLL_INTERVAL, context).await;
+        // The writer runs in this task, so it cannot close the link between these two statements.
+        shared.close_requests.0.fetch_and(!(Request::DuringTurn as u8), Ordering::AcqRel);
+        if has_ended || shared.close_reason.get().is_some() {
+            tracing::info!(peer = %peer.address, "reconnecting with the renewed certificate");
+            // A peer that never closes its side must not keep the turn.
+            if !has_ended_within(CLOSE_TIMEOUT, context).await {
+                drop_link(context, renewal_reason()).await;
+            }
+            redial_when_ended(context).await;
+            core.tasks.cancel.run_until_cancelled(tokio::time::sleep(RECONNECT_PAUSE)).await;
+            return;
+        }
+    }
+}
+
+/// Reconnects the link once this node, which presented a client certificate to the peer, has a node
+/// certificate.
 ///
 /// Does nothing on a node that cannot be dialled, because such a node is a client regardless of its
 /// certificate.
-pub(super) async fn watch_own_certificate(context: &LinkContext) {
+async fn watch_own_usage(context: &LinkContext) {
     let LinkContext { core, peer, shared, .. } = context;
     if core.address().is_nowhere() {
         return;
@@ -198,45 +196,73 @@ pub(super) async fn watch_own_certificate(context: &LinkContext) {
     );
     let message = "this node is reconnecting because it is no longer a client";
     shared.close_reason.get_or_init(|| LinkError::new(LinkErrorKind::Closed, message));
-    shared.treated_as_client_since.get_or_init(now);
-    shared.cork.wake();
-    while !has_ended_within(POLL_INTERVAL, context).await {
-        shared.cork.wake();
+    if !close_within(Request::WhenIdle, ASK_GRACE_PERIOD, context).await {
+        close_within(Request::Now, POLL_INTERVAL, context).await;
     }
     // This node has to dial, because a peer that dials this node without encryption sees no
     // certificate.
-    peer.request_dial();
-    peer.redial_now();
+    redial_when_ended(context).await;
 }
 
-/// Returns the duration of each phase of closing a link whose certificate is invalid. See
-/// [`PHASE_DIVISOR`].
-fn phase_duration(context: &LinkContext, max_age: Duration) -> Duration {
-    if context.peer.address.is_nowhere() { max_age / PHASE_DIVISOR } else { POLL_INTERVAL }
+/// Asks the writer to close the link, and returns whether the link has ended within `duration`.
+async fn close_within(request: Request, duration: Duration, context: &LinkContext) -> bool {
+    let deadline = now() + duration;
+    context.shared.close_requests.0.fetch_or(request as u8, Ordering::AcqRel);
+    while now() < deadline {
+        // The end of an ask does not wake the writer.
+        context.shared.cork.wake();
+        if has_ended_within(POLL_INTERVAL, context).await {
+            return true;
+        }
+    }
+    false
+}
+
+async fn drop_link(context: &LinkContext, error: LinkError) {
+    report(context, Input::Lost { link: context.link, error, is_fault: false }).await;
+}
+
+async fn redial_when_ended(context: &LinkContext) {
+    context.closing.cancelled().await;
+    if !context.core.is_stopping() {
+        context.peer.request_dial();
+        context.peer.redial_now();
+    }
+}
+
+fn renewal_reason() -> LinkError {
+    LinkError::new(LinkErrorKind::Closed, "this node is reconnecting with its renewed certificate")
+}
+
+fn check_interval(context: &LinkContext) -> Duration {
+    if context.peer.address.is_nowhere() { CLIENT_CHECK_INTERVAL } else { POLL_INTERVAL }
 }
 
 async fn has_ended_within(duration: Duration, context: &LinkContext) -> bool {
     tokio::time::timeout(duration, context.closing.cancelled()).await.is_ok()
 }
 
-const MAX_AGE_SUFFIX: &str = "at its maximum age (`association.max_link_age`)";
-/// The divisor of `max_link_age` that gives the duration of a phase for a client's link. There are
-/// three phases: detecting the invalid certificate, finishing pending asks, and waiting for the
-/// peer to disconnect.
-const PHASE_DIVISOR: u32 = 4;
 /// The maximum number of batches that a link writes after it has expired.
 const MAX_OVERDUE_BATCHES: u8 = 8;
 /// The interval at which a node checks its own certificate and the certificates of other nodes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval at which a node checks the key of a client.
-const CLIENT_KEY_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval at which a node checks the certificate or key of a client.
+const CLIENT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a client's link with an invalid certificate waits for pending asks, and then for the
+/// peer to disconnect. The check and both phases take less than a minute.
+const CLIENT_PHASE: Duration = Duration::from_secs(20);
 /// The maximum time for which pending asks delay the reconnection of a node that has become
 /// eligible for membership.
 const ASK_GRACE_PERIOD: Duration = Duration::from_secs(10);
+/// How long a link waits for a moment without pending asks after a renewal.
+const RENEWAL_GRACE_PERIOD: Duration = Duration::from_secs(5 * 60);
+/// How long a renewal waits for the peer to close its side of a link.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time that a link gets to reconnect before the next link is closed.
+const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
     use std::sync::atomic::AtomicU64;
 
     use super::*;
@@ -248,7 +274,7 @@ mod tests {
     use crate::transport::{InProcessNetwork, PeerCertificate};
     use crate::{AssociationState, Node, Settings};
 
-    /// Starts a node with a maximum link age of one minute, and returns the node with a counter.
+    /// Starts a node whose peers present client certificates, and returns it with a counter.
     ///
     /// Setting the counter to `n` makes the first `n` certificates that the node has seen expire.
     async fn start(net: &InProcessNetwork) -> (Node, Arc<AtomicU64>) {
@@ -262,9 +288,7 @@ mod tests {
             let revalidate = Box::new(move || has_expired().then(|| "has expired".to_owned()));
             Some(PeerCertificate { revalidate, ..client_certificate() })
         };
-        let mut settings = Settings::local();
-        settings.association.max_link_age = Some(MINUTE);
-        let node = Node::builder("Test").listen("mem://server:1").settings(settings);
+        let node = Node::builder("Test").listen("mem://server:1").settings(Settings::local());
         let node = node.transport(MockCertificates::new(net, certificate)).start().await.unwrap();
         let double = async |number: u32, cx: &mut Context| cx.reply(&(2 * number));
         node.spawn("/user/double", double).unwrap();
@@ -284,31 +308,6 @@ mod tests {
                 return reason;
             }
         }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn both_sides_report_max_age_as_close_reason() {
-        let net = InProcessNetwork::new();
-        let (server, _) = start(&net).await;
-        let mut settings = Settings::local();
-        // Use a slightly higher limit here, so that the server closes the link.
-        settings.association.max_link_age = Some(MINUTE + Duration::from_millis(900));
-        let node = Node::builder("Test").listen("mem://ada:1").transport(net).settings(settings);
-        let node = node.start().await.unwrap();
-        let mut server_events = server.events();
-        let mut node_events = node.events();
-        let double = node.resolve(server.path("/user/double").unwrap()).unwrap();
-        assert_eq!(double.ask::<_, u32>(&4_u32, MINUTE).await, Ok(8));
-        tokio::time::sleep(MINUTE).await;
-        assert_eq!(double.ask::<_, u32>(&4_u32, MINUTE).await, Ok(8));
-        assert_eq!(
-            next_down_reason(&mut server_events).await,
-            format!("this node closed the link {MAX_AGE_SUFFIX}")
-        );
-        assert_eq!(
-            next_down_reason(&mut node_events).await,
-            format!("the peer closed the link {MAX_AGE_SUFFIX}")
-        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -385,7 +384,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn link_with_revoked_key_closes_without_max_age() {
+    async fn link_with_revoked_key_closes() {
         let net = InProcessNetwork::new();
         let revoked_at = now() + MINUTE;
         let key = move || {
@@ -401,21 +400,131 @@ mod tests {
         let mut events = server.events();
         tokio::time::sleep(MINUTE / 2).await;
         next_down_reason(&mut events).await;
-        assert!((revoked_at..=revoked_at + 2 * CLIENT_KEY_INTERVAL).contains(&now()));
+        assert!((revoked_at..=revoked_at + 2 * CLIENT_CHECK_INTERVAL).contains(&now()));
+    }
+
+    /// Starts a node that doubles numbers, and whose certificate is renewed with each increment of
+    /// the returned counter.
+    async fn start_renewing(net: &InProcessNetwork) -> (Node, Arc<AtomicU64>) {
+        let renewals = Arc::<AtomicU64>::default();
+        let counter = Arc::clone(&renewals);
+        let certificate = move || {
+            let renewals = Arc::clone(&renewals);
+            let presented = renewals.load(Ordering::Relaxed);
+            let is_own_renewed = Box::new(move || renewals.load(Ordering::Relaxed) > presented);
+            Some(PeerCertificate { is_client_only: false, is_own_renewed, ..client_certificate() })
+        };
+        let node = Node::builder("Test").listen("mem://server:1");
+        let node = node.transport(MockCertificates::new(net, certificate).in_both_directions());
+        let node = node.start().await.unwrap();
+        let double = async |number: u32, cx: &mut Context| cx.reply(&(2 * number));
+        node.spawn("/user/double", double).unwrap();
+        (node, counter)
+    }
+
+    /// Starts a node, and connects it to `server`.
+    async fn connect(net: &InProcessNetwork, name: &str, server: &Node) -> Node {
+        let node = Node::builder("Test").listen(format!("mem://{name}:1"));
+        let node = node.transport(net.clone()).start().await.unwrap();
+        let double = node.resolve(server.path("/user/double").unwrap()).unwrap();
+        assert_eq!(double.ask::<_, u32>(&4_u32, MINUTE).await, Ok(8));
+        node
     }
 
     #[tokio::test(start_paused = true)]
-    async fn expired_link_writes_pending_reply_before_closing() {
+    async fn renewal_reconnects_nodes_one_at_a_time_and_keeps_clients() {
         let net = InProcessNetwork::new();
-        let (server, _) = start(&net).await;
-        let node =
-            Node::builder("Test").listen("mem://ada:1").transport(net).start().await.unwrap();
+        let (server, renewals) = start_renewing(&net).await;
+        let mut nodes = Vec::new();
+        for name in ["ada", "bob", "cyd", "dan"] {
+            nodes.push(connect(&net, name, &server).await);
+        }
+        let client = Node::builder("Test").client().transport(net).start().await.unwrap();
+        let double = client.resolve(server.path("/user/double").unwrap()).unwrap();
+        assert_eq!(double.ask::<_, u32>(&4_u32, MINUTE).await, Ok(8));
+        let mut events = server.events();
+        renewals.fetch_add(1, Ordering::Relaxed);
+        for _ in &nodes {
+            let reason = next_down_reason(&mut events).await;
+            assert!(reason.contains("renewed certificate"), "{reason}");
+            let down = nodes.iter().filter(|node| !is_up(&server, &node.address()));
+            assert!(down.count() <= 1, "several links are down at the same time");
+        }
+        tokio::time::sleep(10 * MINUTE).await;
+        for node in &nodes {
+            assert!(is_up(&server, &node.address()));
+            assert_eq!(node.associations()[0].activations, 2);
+        }
+        assert_eq!(client.associations()[0].activations, 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pending_ask_delays_only_its_own_link_and_only_for_the_grace_period() {
+        let net = InProcessNetwork::new();
+        let (server, renewals) = start_renewing(&net).await;
+        let stuck = async |(): (), _: &mut Context| std::future::pending::<()>().await;
+        server.spawn("/user/stuck", stuck).unwrap();
+        let busy = connect(&net, "busy", &server).await;
+        let idle = connect(&net, "idle", &server).await;
+        let stuck = busy.resolve(server.path("/user/stuck").unwrap()).unwrap();
+        let ask = tokio::spawn(async move { stuck.ask::<(), ()>(&(), 60 * MINUTE).await });
+        renewals.fetch_add(1, Ordering::Relaxed);
+        let activations = || [&busy, &idle].map(|node| node.associations()[0].activations);
+        tokio::time::sleep(RENEWAL_GRACE_PERIOD).await;
+        assert_eq!((activations(), ask.is_finished()), ([1, 2], false));
+        tokio::time::sleep(MINUTE).await;
+        assert_eq!((activations(), ask.is_finished()), ([2, 2], true));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn renewal_loses_neither_tells_nor_pending_replies() {
+        let net = InProcessNetwork::new();
+        let (server, renewals) = start_renewing(&net).await;
+        let count = Arc::<AtomicU64>::default();
+        let received = Arc::clone(&count);
+        let in_order = async move |number: u64, _: &mut Context| {
+            count.fetch_add(u64::from(count.load(Ordering::Relaxed) == number), Ordering::Relaxed);
+        };
+        server.spawn("/user/count", in_order).unwrap();
+        let node = connect(&net, "ada", &server).await;
         let double = node.resolve(server.path("/user/double").unwrap()).unwrap();
-        for _ in 0..1_000 {
+        let count = node.resolve(server.path("/user/count").unwrap()).unwrap();
+        for round in 0..1_000_u64 {
+            renewals.store(round / 250, Ordering::Relaxed);
+            for number in 10 * round..10 * (round + 1) {
+                count.send(&number).await.unwrap();
+            }
             assert_eq!(double.ask::<_, u32>(&4_u32, MINUTE).await, Ok(8));
             tokio::time::sleep(Duration::from_millis(230)).await;
         }
         assert_eq!(server.associations()[0].activations, 4);
+        assert_eq!((received.load(Ordering::Relaxed), node.stats().possibly_lost), (10_000, 0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn client_reconnects_when_previous_certificate_of_node_expires() {
+        let net = InProcessNetwork::new();
+        let expires_at = now() + MINUTE;
+        let certificate = move || {
+            let is_previous = now() < expires_at;
+            let has_expired = move || is_previous && now() >= expires_at;
+            let revalidate = Box::new(move || has_expired().then(|| "has expired".to_owned()));
+            Some(PeerCertificate { is_client_only: false, revalidate, ..client_certificate() })
+        };
+        let server = Node::builder("Test").listen("mem://server:1").transport(net.clone());
+        let server = server.start().await.unwrap();
+        let slow = async |(): (), cx: &mut Context| {
+            tokio::time::sleep(MINUTE + CLIENT_PHASE / 2).await;
+            cx.reply(&());
+        };
+        server.spawn("/user/slow", slow).unwrap();
+        let transport = MockCertificates::new(&net, certificate).in_both_directions();
+        let client = Node::builder("Test").client().transport(transport).start().await.unwrap();
+        let slow = client.resolve(server.path("/user/slow").unwrap()).unwrap();
+        assert_eq!(slow.ask::<(), ()>(&(), 2 * MINUTE).await, Ok(()));
+        tokio::time::sleep(MINUTE / 2).await;
+        assert!(is_up(&server, &client.address()));
+        assert_eq!(client.associations()[0].activations, 2);
     }
 
     const MINUTE: Duration = Duration::from_secs(60);

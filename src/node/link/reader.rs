@@ -7,7 +7,6 @@ use tokio::sync::oneshot;
 use tokio::task::yield_now;
 
 use super::delayed_ack::DelayedAckTimer;
-use super::expiry::LinkExpiry;
 use super::pongs::Pongs;
 use super::proof::DiallerExchange;
 use super::read_half::ReadHalf;
@@ -43,7 +42,6 @@ enum Next {
 /// Reads until the link ends or is closed.
 pub(super) async fn read(context: LinkContext, mut read_half: ReadHalf) {
     let closing = context.closing.clone();
-    let expiry = LinkExpiry::new(&context);
     let error = {
         // `run` only borrows the reader, because the task would reserve space for each move of it.
         let mut reader = Reader::new(&context, &mut read_half);
@@ -59,8 +57,8 @@ pub(super) async fn read(context: LinkContext, mut read_half: ReadHalf) {
             // refusal. With certificates, the two cases cannot be distinguished.
             let is_proxy_reset = read_half.was_reset_before_data && context.peer_names.is_none();
             let is_fault = !read_half.has_ended && !is_proxy_reset;
-            let error =
-                if read_half.has_ended { expiry.close_reason(&context, error) } else { error };
+            let own_reason = context.shared.close_reason.get().filter(|_| read_half.has_ended);
+            let error = own_reason.cloned().unwrap_or(error);
             report(&context, Input::Lost { link: context.link, error, is_fault }).await;
         }
         None => read_half.linger().await,

@@ -76,7 +76,7 @@ impl<'a> Writer<'a> {
         Self {
             context,
             streams,
-            expiry: LinkExpiry::new(context),
+            expiry: LinkExpiry::default(),
             coalescer: YieldBackoff::default(),
             batch: Batch::default(),
             defined: 0,

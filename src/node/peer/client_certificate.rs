@@ -159,20 +159,25 @@ mod tests {
         };
         let ada = builder("ada").transport(certified.clone()).start().await.unwrap();
         let cyd = builder("cyd").transport(certified).start().await.unwrap();
-        // Make `bob` reconnect periodically, so that new handshakes present the client certificate.
-        let mut settings = Settings::local();
-        settings.association.max_link_age = Some(Duration::from_secs(60));
-        let bob = builder("bob").transport(net).settings(settings).start().await.unwrap();
+        let bob = builder("bob").transport(net).start().await.unwrap();
         for node in [&ada, &bob, &cyd] {
             node.cluster().when_up().await.unwrap();
         }
-        let bob = bob.unique_address();
+        let bob_node = bob;
+        let bob = bob_node.unique_address();
         let knows_bob =
             |node: &&Node| node.cluster().members().iter().any(|member| *member.node() == bob);
         while ![&ada, &cyd].iter().all(knows_bob) {
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
         is_client.store(true, Ordering::Relaxed);
+        // Make `bob` reconnect, so that new handshakes present the client certificate.
+        for peer in bob_node.core().peers.remote() {
+            let Some(link) = peer.gate().active else { continue };
+            let error = LinkError::new(LinkErrorKind::Closed, "reconnecting");
+            let lost = Input::Lost { link, error, is_fault: false };
+            assert!(peer.inputs.as_ref().unwrap().send(lost).await.is_ok());
+        }
         tokio::time::sleep(Duration::from_secs(5 * 60)).await;
         assert!(![&ada, &cyd].iter().any(knows_bob), "the member was not removed");
         assert!(ada.cluster().state().member(&cyd.unique_address()).is_some());

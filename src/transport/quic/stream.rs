@@ -4,7 +4,7 @@ use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quinn::{Connecting, Connection, RecvStream, SendStream, StoppedError, VarInt, WriteError};
 use rustls::pki_types::CertificateDer;
@@ -42,6 +42,7 @@ pub(super) fn link(handshake: Handshake, identity: &Identity) -> Link {
         names: names.clone(),
         wakers: Vec::new(),
         runtime: Handle::current(),
+        started_at: Instant::now(),
     };
     let (reader, writer) = tokio::io::split(stream);
     let link = Link::new(reader, writer, remote).with_ips(local_ip, host).with_peer_names(names);
@@ -96,6 +97,8 @@ struct Stream {
     wakers: Vec<Waker>,
     /// The runtime that delivers the remaining bytes after the link is dropped.
     runtime: Handle,
+    /// The start time of the handshake.
+    started_at: Instant,
 }
 
 enum State {
@@ -140,7 +143,7 @@ impl Stream {
                 waker.wake();
             }
             let open = opened.map_err(|error| explain(error, &self.identity))?;
-            self.identity.record_peer(&open.peer_chain(), &self.names);
+            self.identity.record_peer(&open.peer_chain(), self.started_at, &self.names);
             self.state = State::Open(Box::new(open));
         }
         Poll::Ready(match &mut self.state {

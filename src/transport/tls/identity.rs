@@ -44,6 +44,8 @@ struct State {
     /// The hash of the file contents from which `pending_keys`, if set, or else `keys` was loaded.
     content_hash: u64,
     checked_at: Instant,
+    /// The time at which the presented certificate chain last changed, if ever.
+    renewed_at: Option<Instant>,
     /// Loaded keys that peers would currently reject. The keys are retained because they may become
     /// valid later.
     pending_keys: Option<Arc<Keys>>,
@@ -62,8 +64,8 @@ impl Identity {
     /// Loads the certificate, private key and trusted CAs from files.
     ///
     /// The certificate file may also contain intermediate certificates. The key may be in PKCS#8,
-    /// SEC1 or PKCS#1 format. When the files change, new links use the new contents, and existing
-    /// links stay open.
+    /// SEC1 or PKCS#1 format. When the files change, new links use the new contents. After a
+    /// renewal, the node reconnects its existing links one at a time.
     ///
     /// # Errors
     /// Returns an [`IdentityError`] that names the file and the problem if a file is unreadable or
@@ -123,8 +125,7 @@ impl Identity {
 
     /// Reloads the files immediately.
     ///
-    /// The files are also reloaded automatically when a link is established, at most once per
-    /// second.
+    /// The files are also reloaded automatically, at most once per second.
     ///
     /// # Errors
     /// Returns an [`IdentityError`] if the files are unreadable or unusable. The previous
@@ -155,6 +156,7 @@ impl Identity {
             keys: Arc::new(keys),
             content_hash,
             checked_at: Instant::now(),
+            renewed_at: None,
             pending_keys: None,
             reload_error: None,
             skipped_renewal: None,
@@ -186,8 +188,13 @@ impl Identity {
     }
 
     /// Records the names and permitted usage of a peer's certificate in `peer`. `chain` is the
-    /// peer's chain, starting with the leaf.
-    pub(crate) fn record_peer(&self, chain: &[CertificateDer<'_>], peer: &PeerNames) {
+    /// peer's chain, starting with the leaf. `started_at` is the start of the handshake.
+    pub(crate) fn record_peer(
+        &self,
+        chain: &[CertificateDer<'_>],
+        started_at: Instant,
+        peer: &PeerNames,
+    ) {
         let info = chain.first().and_then(|certificate| certificate::parse(certificate));
         let subject = info.as_ref().map(CertificateInfo::subject_name).unwrap_or_default();
         let names = info.map(|info| info.names).unwrap_or_default();
@@ -212,6 +219,10 @@ impl Identity {
             *verified_with = if problem.is_none() { current } else { Weak::new() };
             problem
         });
+        // Revalidation keeps the keys up to date.
+        let identity = self.clone();
+        let is_own_renewed =
+            Box::new(move || identity.0.state.lock().renewed_at > Some(started_at));
         peer.record(PeerCertificate {
             names,
             may_be,
@@ -219,6 +230,7 @@ impl Identity {
             is_revocable: false,
             subject,
             revalidate,
+            is_own_renewed,
         });
     }
 
@@ -302,6 +314,13 @@ impl Identity {
 }
 
 impl State {
+    fn replace_keys(&mut self, keys: Arc<Keys>) {
+        if keys.presented() != self.keys.presented() {
+            self.renewed_at = Some(Instant::now());
+        }
+        self.keys = keys;
+    }
+
     /// Records that `node` uses this identity. A client's host is irrelevant, because a client is
     /// never dialed.
     fn register_node(&mut self, node: &Address) {
@@ -373,8 +392,7 @@ impl Shared {
         } else {
             next.rejections()
         };
-        // Ignore the current certificate's expiry, which does not justify a faulty replacement: the
-        // node keeps its existing links.
+        // Ignore the current certificate's expiry, which does not justify a faulty replacement.
         rejections
             .new_since(&state.keys.rejections_ignoring_dates())
             .or_else(|| self.lost_name(next, state))
@@ -392,7 +410,7 @@ impl Shared {
             format!("another certificate for the key of this node is not used: it {reason}")
         });
         if let Some(keys) = next.filter(|_| reason.is_none()) {
-            state.keys = Arc::new(keys);
+            state.replace_keys(Arc::new(keys));
         }
         if let Some(pending_keys) = state.pending_keys.as_deref().and_then(Keys::reselect) {
             state.pending_keys = Some(Arc::new(pending_keys));
@@ -420,7 +438,8 @@ impl Shared {
                  peers that do not trust this CA will reject new links"
             );
         }
-        (state.keys, state.pending_keys, state.skipped_renewal) = (keys, None, None);
+        state.replace_keys(keys);
+        (state.pending_keys, state.skipped_renewal) = (None, None);
         let dates = state.keys.leaf_info().map(CertificateInfo::describe_validity);
         tracing::info!(dates, "reloaded TLS files; new links use the new certificate and CAs");
         Ok(())
@@ -511,7 +530,11 @@ mod tests {
         let identity = Identity::from_pem_files(certificate, key, &authorities).unwrap();
         let connect = |authority, until| {
             let names = PeerNames::default();
-            identity.record_peer(&[issue(authority, until).0.der().clone()], &names);
+            identity.record_peer(
+                &[issue(authority, until).0.der().clone()],
+                Instant::now(),
+                &names,
+            );
             names
         };
         let node = connect(&nodes, tomorrow);
@@ -523,6 +546,7 @@ mod tests {
         std::fs::write(&authorities, nodes.pem()).unwrap();
         identity.reload().unwrap();
         assert_eq!(node.revalidate(), None);
+        assert!(!node.is_own_renewed(), "a change of the CAs is not a renewal");
         let unknown = client.revalidate().unwrap();
         assert!(unknown.contains("not signed by a CA that this node trusts"), "{unknown}");
     }

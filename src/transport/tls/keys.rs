@@ -111,6 +111,11 @@ impl Keys {
         })
     }
 
+    /// Returns the certificates that the node presents, starting with its own.
+    pub(super) fn presented(&self) -> &[CertificateDer<'static>] {
+        self.chain.as_ref().map_or(&[], |chain| &chain.key.cert)
+    }
+
     /// Returns the parsed fields of the node's own certificate.
     pub(super) fn leaf_info(&self) -> Option<&CertificateInfo> {
         Some(&self.chain.as_ref()?.presented.first()?.info)

@@ -88,7 +88,7 @@ impl Stream {
             let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
             self.state = match &self.trust {
                 Trust::Certificates(identity) => {
-                    identity.record_peer(chain, &self.names);
+                    identity.record_peer(chain, self.started_at, &self.names);
                     State::Open(Box::new(stream))
                 }
                 Trust::RawKeys(_, owners) => {
