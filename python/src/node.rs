@@ -203,6 +203,12 @@ impl Node {
         Ok(self.0.get()?.page_address().map(|address| address.to_string()))
     }
 
+    /// Returns the link to the node's dashboard, if enabled.
+    #[getter]
+    fn dashboard_url(&self) -> PyResult<Option<String>> {
+        Ok(self.0.get()?.dashboard_url())
+    }
+
     /// Registers a mailbox for the given message types, each a pair of format and manifest.
     ///
     /// With a `port`, the event loop is notified of new messages. Without a port, threads block in

@@ -137,6 +137,13 @@ def wait_for_probes(node, status, text=""):
             time.sleep(0.1)
 
 
+def test_dashboard_opens_only_through_its_link():
+    with probed_node() as node, tellwire.Node("Shop") as without:
+        assert httpx.get(node.dashboard_url, trust_env=False).status_code == 200
+        assert httpx.get(f"http://{node._running.page}/", trust_env=False).status_code == 403
+        assert without.dashboard_url is None
+
+
 def probed_node():
     return tellwire.Node("Shop", page="127.0.0.1:0", stall_timeout=1)
 

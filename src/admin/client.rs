@@ -306,6 +306,15 @@ impl Admin {
         Ok(self.ask::<u64>(&Query::DiscardMessage { kind: kind.to_owned(), id }).await? > 0)
     }
 
+    /// Returns the link to the node's dashboard, or `None` if the node serves no dashboard. The link
+    /// contains a secret token, and works on the node's machine.
+    ///
+    /// # Errors
+    /// Returns an [`AdminError`] if the query fails.
+    pub async fn dashboard_url(&self) -> Result<Option<String>, AdminError> {
+        self.ask(&Query::Dashboard).await
+    }
+
     /// Measures the round-trip time of a query.
     ///
     /// # Errors

@@ -133,6 +133,8 @@ pub(super) enum Query {
         wire_name: String,
         message: String,
     },
+    /// The link to the node's dashboard, if the node serves one.
+    Dashboard,
     /// Requests an empty response.
     Ping,
     /// Leaves the cluster gracefully.

@@ -84,9 +84,12 @@ async fn open_pages_do_not_block_health_checks_at_low_descriptor_limit() {
     let mut child = StarvedNode::start(64);
     let mut page = String::new();
     let mut open = Vec::new();
-    child.out.read_line(&mut page).expect("the child prints the page address");
-    for path in ["/live"; 20].into_iter().chain(["/healthz"]) {
-        let mut stream = with_timeout(TcpStream::connect(page.trim())).await.expect("a dial");
+    child.out.read_line(&mut page).expect("the child prints the dashboard's link");
+    let (address, token) =
+        page.trim().trim_start_matches("http://").split_once('/').expect("a URL");
+    let live = format!("/{token}live");
+    for path in [live.as_str(); 20].into_iter().chain(["/healthz"]) {
+        let mut stream = with_timeout(TcpStream::connect(address)).await.expect("a dial");
         let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n");
         stream.write_all(request.as_bytes()).await.expect("a request");
         let mut status = [0; 12];
@@ -154,7 +157,7 @@ fn announce(node: &Node) {
     let mut out = std::io::stdout();
     writeln!(out, "{ADDRESS_PREFIX}{}", node.address()).expect("a pipe");
     #[cfg(feature = "page")]
-    writeln!(out, "{}", node.page_address().expect("a page")).expect("a pipe");
+    writeln!(out, "{}", node.dashboard_url().expect("a page")).expect("a pipe");
     out.flush().expect("a pipe");
 }
 

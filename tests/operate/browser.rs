@@ -1,11 +1,11 @@
 //! A headless Chromium browser for dashboard tests, controlled through a pipe with the DevTools
 //! protocol.
 
-use std::net::SocketAddr;
 use std::process::Stdio;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tellwire::Node;
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
@@ -39,16 +39,20 @@ pub(crate) fn is_installed() -> bool {
 
 impl Browser {
     /// Opens the dashboard of a node.
-    pub(crate) async fn open(page: SocketAddr) -> Self {
-        Self::start(&format!("http://{page}/")).await
+    pub(crate) async fn open(node: &Node) -> Self {
+        Self::start(&node.dashboard_url().unwrap()).await
     }
 
     /// Opens the dashboard, and holds the requests that match `pattern` until [`Self::resume`].
-    pub(crate) async fn open_paused(page: SocketAddr, pattern: &str) -> Self {
+    pub(crate) async fn open_paused(node: &Node, pattern: &str) -> Self {
         let browser = Self::start("about:blank").await;
         browser.call("Fetch.enable", json!({ "patterns": [{ "urlPattern": pattern }] })).await;
-        browser.call("Page.navigate", json!({ "url": format!("http://{page}/") })).await;
+        browser.navigate(&node.dashboard_url().unwrap()).await;
         browser
+    }
+
+    pub(crate) async fn navigate(&self, url: &str) {
+        self.call("Page.navigate", json!({ "url": url })).await;
     }
 
     /// Releases the held requests.
@@ -66,7 +70,8 @@ impl Browser {
         self.pipe.lock().await.call(Some(&self.session), method, params).await
     }
 
-    async fn start(url: &str) -> Self {
+    /// Opens any URL.
+    pub(crate) async fn start(url: &str) -> Self {
         let profile = tempfile::tempdir().unwrap();
         // The DevTools pipe uses file descriptors 3 and 4.
         let mut process = Command::new("sh")

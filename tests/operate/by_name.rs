@@ -124,7 +124,7 @@ async fn browser_shows_field_names_and_html_as_text() {
         return;
     }
     let orders = seats(NodeBuilder::dashboard_states, "<b>ada</b>").await;
-    let browser = Browser::open(orders.shop.nodes[1].page_address().unwrap()).await;
+    let browser = Browser::open(&orders.shop.nodes[1]).await;
     browser.wait_for_text(&["Stored states", "seat"]).await;
     browser.evaluate("document.querySelector('#state-kinds a[href*=seat]').click()").await;
     browser.wait_for_text(&["Page 1"]).await;

@@ -23,13 +23,90 @@ pub(crate) async fn get(page: SocketAddr, path: &str, host: &str) -> String {
     response
 }
 
+/// Returns the path of a page of a node's dashboard, which starts with the token.
+pub(crate) fn with_token(node: &Node, page: &str) -> String {
+    let origin = format!("http://{}", node.page_address().unwrap());
+    node.dashboard_url().unwrap().strip_prefix(&origin).unwrap().to_owned() + page
+}
+
+fn live_request(node: &Node) -> String {
+    format!("GET {} HTTP/1.1\r\nHost: localhost\r\n\r\n", with_token(node, "live"))
+}
+
+#[tokio::test]
+async fn only_probes_and_metrics_are_served_without_the_token() {
+    let start = || {
+        let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").dashboard("127.0.0.1:0");
+        node.dashboard_states().start()
+    };
+    let node = start().await.unwrap();
+    let page = node.page_address().unwrap();
+    let own = with_token(&node, "");
+    let other = with_token(&start().await.unwrap(), "");
+    let truncated = format!("{}/", &own[..own.len() - 2]);
+    for prefix in ["/", "//", "/healthz/", "/{token}/", &other, &truncated] {
+        for name in ["", "page.js", "states", "states.js", "states/read", "live"] {
+            let path = format!("{prefix}{name}");
+            let response = within("a refusal", get(page, &path, "localhost")).await;
+            assert!(response.starts_with("HTTP/1.1 403"), "{path}: {response}");
+            assert!(!response.contains(own.trim_matches('/')), "{response}");
+        }
+    }
+    for path in ["/healthz", "/readyz", "/metrics", &own, &with_token(&node, "states")] {
+        let response = get(page, path, "localhost").await;
+        assert!(response.starts_with("HTTP/1.1 200"), "{path}: {response}");
+        assert!(!response.contains(own.trim_matches('/')), "{response}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_prints_the_link_of_any_member() {
+    let shop = Shop::start(2, |_, builder| builder).await;
+    shop.when_up(2).await;
+    let printed = async |arguments: &[&str]| {
+        crate::tellwire(&[&["-n", &shop.address(0), "dashboard"], arguments].concat()).await.stdout
+    };
+    let url = |number: usize| shop.nodes[number].dashboard_url().unwrap();
+    assert_eq!(crate::text(&printed(&[]).await), url(0) + "\n");
+    let json = printed(&[&shop.address(1), "--json"]).await;
+    assert_eq!(serde_json::from_slice::<serde_json::Value>(&json).unwrap()["url"], url(1));
+
+    let without = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Trusted);
+    let without = without.start().await.unwrap();
+    assert_eq!(without.dashboard_url(), None);
+    let output = crate::tellwire(&["-n", &without.address().to_string(), "dashboard"]).await;
+    assert_eq!((output.status.code(), output.stdout.len()), (Some(4), 0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn browser_needs_the_current_link() {
+    use tellwire::testkit::proxy::FaultProxy;
+    if !browser::is_installed() {
+        return;
+    }
+    let start =
+        || Node::builder("Shop").listen("tcp://127.0.0.1:0").dashboard("127.0.0.1:0").start();
+    let node = start().await.unwrap();
+    let tunnel = FaultProxy::to(node.page_address().unwrap()).await.unwrap();
+    let browser = Browser::start(&format!("http://{}/", tunnel.address())).await;
+    browser.wait_for_text(&["tellwire dashboard"]).await;
+    browser.navigate(&format!("http://{}{}", tunnel.address(), with_token(&node, ""))).await;
+    browser.wait_for_text(&["Healthy"]).await;
+    assert_eq!(browser.evaluate("document.cookie").await, "");
+
+    let restarted = start().await.unwrap();
+    tunnel.handle().set_target(restarted.page_address().unwrap());
+    node.shutdown(LONG).await;
+    browser.wait_for_text(&["This link has expired"]).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn dashboard_follows_membership_changes() {
     if !browser::is_installed() {
         return;
     }
     let mut shop = Shop::start(3, |_, builder| builder).await;
-    let browser = Browser::open(shop.nodes[0].page_address().unwrap()).await;
+    let browser = Browser::open(&shop.nodes[0]).await;
     browser.wait_for_text(&["Healthy: 3 of 3 members are up", "till-2"]).await;
     let drawn = browser.evaluate("document.querySelectorAll('#map g.on').length").await;
     assert_eq!(drawn, 3);
@@ -50,7 +127,7 @@ async fn dashboard_is_neutral_while_loading() {
     }
     let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").dashboard("127.0.0.1:0");
     let node = node.start().await.unwrap();
-    let browser = Browser::open_paused(node.page_address().unwrap(), "*/live").await;
+    let browser = Browser::open_paused(&node, "*/live").await;
     browser.wait_for_text(&["Loading…"]).await;
     let is_loaded = async || browser.evaluate("document.readyState").await == "complete";
     within("the script", async { while !is_loaded().await {} }).await;
@@ -68,7 +145,7 @@ async fn dashboard_shows_unreachable_member_with_downing_countdown() {
     }
     let shop = Shop::start(3, |_, builder| builder.cluster_settings(manual_downing())).await;
     shop.when_up(3).await;
-    let browser = Browser::open(shop.nodes[0].page_address().unwrap()).await;
+    let browser = Browser::open(&shop.nodes[0]).await;
     shop.mesh.split(&[2], tellwire::testkit::proxy::Cut::Silent);
     let victim = format!("would down {}.", host_and_port(&shop.nodes[2]));
     browser
@@ -98,7 +175,7 @@ async fn dashboard_shows_shards_per_node() {
     let host =
         |node: &Node| node.entities_with("cart", 0, idle).in_memory().shards(16).start().unwrap();
     let _hosts = Vec::from_iter(shop.nodes.iter().map(host));
-    let browser = Browser::open(shop.nodes[0].page_address().unwrap()).await;
+    let browser = Browser::open(&shop.nodes[0]).await;
     for node in &shop.nodes {
         browser.wait_for_text(&[&format!("cart\t{}\t8 of 16", host_and_port(node))]).await;
     }
@@ -121,7 +198,7 @@ async fn dashboard_shows_journal_lag_and_store_status() {
     let orders = node.journal::<u64>("orders", &store).unwrap();
     orders.append_all(&[1, 2, 3]).await.unwrap();
     let _follower = orders.follow(&node.resolve("/user/till").unwrap()).start().unwrap();
-    let browser = Browser::open(shop.nodes[0].page_address().unwrap()).await;
+    let browser = Browser::open(&shop.nodes[0]).await;
     let row = |lag: u64| format!("orders\t{}\t3\t{lag}\t", host_and_port(node));
     browser.wait_for_text(&[&row(3), "/user/till (stalled)", "✓ writable"]).await;
     node.spawn("/user/till", async |_: u64, _: &mut Context| {}).unwrap();
@@ -145,7 +222,7 @@ async fn dashboard_groups_equal_dead_letters() {
     for path in ["/user/till", "/user/post", "/user/till", "/user/till"] {
         node.resolve(path).unwrap().tell(&1_u32).unwrap();
     }
-    let browser = Browser::open(node.page_address().unwrap()).await;
+    let browser = Browser::open(&node).await;
     browser.wait_for_text(&["4 unknown path", "3\tunknown path", "1\tunknown path"]).await;
     let rows = browser.rows("letters").await;
     let [till, post] = &rows[..] else { panic!("{rows:#?}") };
@@ -177,7 +254,7 @@ async fn dashboard_escapes_user_supplied_names() {
     node.group(name).join(actor.path()).unwrap();
     let kind = format!("{name} of entities");
     node.entity(&kind, "ada").tell(&1_u32).unwrap_err();
-    let browser = Browser::open(node.page_address().unwrap()).await;
+    let browser = Browser::open(&node).await;
     browser.wait_for_text(&[name, &kind]).await;
     assert_eq!(browser.evaluate("document.querySelectorAll('img').length").await, 0);
     assert_ne!(browser.evaluate("document.title").await, "owned");
@@ -246,7 +323,7 @@ async fn idle_connections_do_not_block_probes_or_open_dashboard() {
     let node = node.start().await.unwrap();
     let page = node.page_address().unwrap();
     let mut open = TcpStream::connect(page).await.unwrap();
-    open.write_all(b"GET /live HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
+    open.write_all(live_request(&node).as_bytes()).await.unwrap();
     let mut first_byte = [0; 1];
     open.read_exact(&mut first_byte).await.unwrap();
     let mut idle = Vec::new();
@@ -282,7 +359,7 @@ async fn oldest_dashboard_connection_is_evicted_to_admit_probes() {
     let mut open = Vec::new();
     for _ in 0..300 {
         let mut stream = TcpStream::connect(page).await.unwrap();
-        stream.write_all(b"GET /live HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
+        stream.write_all(live_request(&node).as_bytes()).await.unwrap();
         // A refused connection receives no data, so ignore the result.
         drop(stream.read(&mut [0; 1]).await);
         open.push(stream);
@@ -312,13 +389,15 @@ async fn dashboard_rejects_cross_site_requests() {
         .await
         .unwrap();
     let page = node.page_address().unwrap();
-    for path in ["/", "/live", "/page.js"] {
-        assert!(get(page, path, "evil.example").await.contains("403"), "{path}");
+    for name in ["", "live", "page.js"] {
+        assert!(
+            get(page, &with_token(&node, name), "evil.example").await.contains("403"),
+            "{name}"
+        );
     }
-    assert!(
-        get(page, "/page.js", "localhost\r\nSec-Fetch-Site: cross-site").await.contains(" 403 ")
-    );
-    let index = get(page, "/", "localhost:8558").await;
+    let cross_site = "localhost\r\nSec-Fetch-Site: cross-site";
+    assert!(get(page, &with_token(&node, "page.js"), cross_site).await.contains(" 403 "));
+    let index = get(page, &with_token(&node, ""), cross_site).await;
     assert!(index.contains("200 OK") && index.contains("default-src 'self'"), "{index}");
 }
 
@@ -328,7 +407,7 @@ async fn dashboard_names_members_that_refuse_queries() {
         return;
     }
     let shop = Shop::start_with_admin_peers(|_| Peers::Nobody, 3, |_, builder| builder).await;
-    let browser = Browser::open(shop.nodes[0].page_address().unwrap()).await;
+    let browser = Browser::open(&shop.nodes[0]).await;
     browser.wait_for_text(&["Healthy", "accept no queries", &host_and_port(&shop.nodes[1])]).await;
 }
 
@@ -341,7 +420,8 @@ async fn dashboard_reports_silent_node() {
     let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").dashboard("127.0.0.1:0");
     let node = node.start().await.unwrap();
     let tunnel = FaultProxy::to(node.page_address().unwrap()).await.unwrap();
-    let browser = Browser::open(tunnel.address()).await;
+    let browser =
+        Browser::start(&format!("http://{}{}", tunnel.address(), with_token(&node, ""))).await;
     browser.wait_for_text(&["Healthy"]).await;
     let watch = "new MutationObserver(() => window.sawOutage ||= document.title === 'no answer')\
         .observe(document.head, { childList: true, subtree: true }); \

@@ -544,7 +544,7 @@ async fn same_problem_on_several_members_is_one_line() {
     let both = problem(Code::NodeCertificate).about(&address).about(second.address());
     both.assert_only(&explain.current().await);
     if crate::browser::is_installed() {
-        let page = crate::browser::Browser::open(first.page_address().unwrap()).await;
+        let page = crate::browser::Browser::open(&first).await;
         page.wait_for_text(&["node.certificate", &format!("{address}, {}: ", second.address())])
             .await;
     }

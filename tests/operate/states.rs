@@ -240,9 +240,9 @@ async fn command_and_dashboard_show_the_version_of_an_oversized_state() {
 
     let text = orders.text("state note ada").await;
     assert!(text.contains(&version.to_string()) && text.contains("20483 B"), "{text}");
-    let page = orders.shop.nodes[1].page_address().unwrap();
+    let node = &orders.shop.nodes[1];
     let read = json!({ "state": { "key": "ada" } });
-    let response = crate::state_page::respond(page, "localhost", "note", &read).await;
+    let response = crate::state_page::respond(node, "localhost", "note", &read).await;
     assert!(response.contains(&version.to_string()), "{response}");
 }
 

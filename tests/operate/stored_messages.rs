@@ -188,7 +188,7 @@ async fn metrics_and_dashboard_count_outcomes() {
     assert!(sum("lateness_milliseconds_total").await > 1_000_000_000_000);
 
     if browser::is_installed() {
-        let browser = Browser::open(shop.nodes[0].page_address().unwrap()).await;
+        let browser = Browser::open(&shop.nodes[0]).await;
         browser.wait_for_text(&["entity.messages_parked"]).await;
         let is_expected =
             |row: &String| row.starts_with("invoice\t2\t") && row.ends_with("\t3\t3\t1");

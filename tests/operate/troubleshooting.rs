@@ -23,7 +23,7 @@ async fn assert_dashboard_shows(shop: &Shop, node: usize, texts: &[&str]) {
     if !browser::is_installed() {
         return;
     }
-    let browser = Browser::open(shop.nodes[node].page_address().unwrap()).await;
+    let browser = Browser::open(&shop.nodes[node]).await;
     browser.wait_for_text(texts).await;
 }
 

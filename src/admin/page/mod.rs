@@ -2,8 +2,8 @@
 //!
 //! | Path | Response | Access |
 //! |---|---|---|
-//! | `/` | The dashboard, which updates itself | Browsers on this machine |
-//! | `/states` | Stored states, if enabled | Browsers on this machine |
+//! | `/TOKEN/` | The dashboard, which updates itself | Browsers on this machine |
+//! | `/TOKEN/states` | Stored states, if enabled | Browsers on this machine |
 //! | `/healthz` | Liveness: whether the process is working | Any client |
 //! | `/readyz` | Readiness: whether the node is ready and has synchronized its shared state | Any client |
 //! | `/metrics` | The node's metrics for Prometheus | Any client |
@@ -13,6 +13,7 @@
 mod live;
 mod overview;
 mod states;
+mod token;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -20,9 +21,11 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Extension, Request, State};
-use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST};
+use axum::http::header::{
+    CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST, REFERRER_POLICY,
+};
 use axum::http::{HeaderMap, HeaderName, StatusCode};
-use axum::middleware::{Next, from_fn};
+use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use hyper::body::Body;
@@ -34,6 +37,7 @@ use tokio::time::timeout;
 
 use self::live::{StreamSlots, live};
 use self::overview::OverviewCache;
+use self::token::Token;
 use super::handlers::{NODE_STOPPED, is_ready, not_ready_reason};
 use super::metrics::{collect_metrics, prometheus};
 use crate::logging::Throttle;
@@ -43,8 +47,11 @@ use crate::node::fd_limit::cap_to_fd_limit;
 use crate::node::{Node, NodeBuilder, StartError, WeakNode};
 
 impl NodeBuilder {
-    /// Serves the cluster dashboard at an address such as `127.0.0.1:8558`, giving the URL
-    /// `http://127.0.0.1:8558/`.
+    /// Serves the cluster dashboard at an address such as `127.0.0.1:8558`.
+    ///
+    /// The dashboard opens only through its link, which contains a random token. `tellwire
+    /// dashboard` prints the link if [`admin`](Self::admin) is enabled, and
+    /// [`Node::dashboard_url`] returns it.
     ///
     /// Only browsers on this machine can open the dashboard, regardless of the listen address.
     /// `/healthz`, `/readyz` and `/metrics` are open to any client that can connect.
@@ -79,11 +86,35 @@ impl Node {
     /// the dashboard is disabled.
     #[must_use]
     pub fn page_address(&self) -> Option<SocketAddr> {
-        self.core().slots.get::<PageAddress>().map(|page| page.0)
+        self.core().slots.get::<Page>().map(|page| page.address)
+    }
+
+    /// Returns the link to this node's [dashboard](NodeBuilder::dashboard), or `None` if the
+    /// dashboard is disabled.
+    ///
+    /// The link contains a token that is valid until the node stops. Treat the link like a
+    /// password, and keep it out of logs.
+    #[must_use]
+    pub fn dashboard_url(&self) -> Option<String> {
+        let page = self.core().slots.get::<Page>()?;
+        Some(format!("http://{}/{}/", local_address(page.address), page.token.as_str()))
     }
 }
 
-struct PageAddress(SocketAddr);
+/// The listen address and the token of a node's dashboard.
+struct Page {
+    address: SocketAddr,
+    token: Token,
+}
+
+/// Returns the address at which a client on this machine reaches a listener.
+fn local_address(listen_address: SocketAddr) -> SocketAddr {
+    if listen_address.ip().is_unspecified() {
+        SocketAddr::new(Ipv4Addr::LOCALHOST.into(), listen_address.port())
+    } else {
+        listen_address
+    }
+}
 
 /// The client of an HTTP connection.
 #[derive(Clone, Copy)]
@@ -109,11 +140,7 @@ impl HttpClient {
     fn port_forward_hint(self) -> String {
         let ip = self.listen_address.ip();
         let port = self.listen_address.port();
-        let target = if ip.is_unspecified() {
-            SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port)
-        } else {
-            self.listen_address
-        };
+        let target = local_address(self.listen_address);
         // `kubectl port-forward` connects to the pod's loopback interface.
         let listens_on_loopback = ip.is_unspecified() || ip.is_loopback();
         let kubectl_hint = if listens_on_loopback {
@@ -123,8 +150,8 @@ impl HttpClient {
         };
         format!(
             "This dashboard is available only to browsers on the node's machine. Forward the \
-             port: ssh -L {port}:{target} HOST{kubectl_hint}. Then open \
-             http://127.0.0.1:{port}/\n"
+             port: ssh -L {port}:{target} HOST{kubectl_hint}. Then open the link that \
+             `tellwire dashboard` prints, at 127.0.0.1:{port}.\n"
         )
     }
 }
@@ -137,15 +164,16 @@ fn serve(node: &Node, address: &str) -> std::io::Result<()> {
     let listener = std::net::TcpListener::bind(address)?;
     listener.set_nonblocking(true)?;
     let listener = TcpListener::from_std(listener)?;
-    node.core().slots.insert(Arc::new(PageAddress(listener.local_addr()?)));
+    let page = Arc::new(Page { address: listener.local_addr()?, token: Token::generate()? });
+    node.core().slots.insert(Arc::clone(&page));
     let overviews = OverviewCache::new(node);
     let router = Router::new()
-        .route("/", get(static_file("text/html; charset=utf-8", include_str!("page.html"))))
-        .route("/page.css", get(static_file("text/css", include_str!("page.css"))))
-        .route("/page.js", get(static_file("text/javascript", include_str!("page.js"))))
-        .route("/live", get(live))
+        .route("/{token}/", get(static_file("text/html; charset=utf-8", include_str!("page.html"))))
+        .route("/{token}/page.css", get(static_file("text/css", include_str!("page.css"))))
+        .route("/{token}/page.js", get(static_file("text/javascript", include_str!("page.js"))))
+        .route("/{token}/live", get(live))
         .merge(states::routes(node))
-        .layer(from_fn(require_local))
+        .layer(from_fn_with_state(page, restrict_access))
         .route("/healthz", get(healthy))
         .route("/readyz", get(ready))
         .route("/metrics", get(serve_metrics))
@@ -236,9 +264,11 @@ fn static_file(
     move || std::future::ready(([(CONTENT_TYPE, content_type)], body))
 }
 
-/// Restricts access to browsers on this machine. The `Host` header must be `localhost` or an IP
-/// address, because another site could point its own name at this machine (DNS rebinding).
-async fn require_local(
+/// Restricts access to browsers on this machine that have the token. The `Host` header must be
+/// `localhost` or an IP address, because another site could point its own name at this machine (DNS
+/// rebinding).
+async fn restrict_access(
+    State(page): State<Arc<Page>>,
     Extension(client): Extension<HttpClient>,
     headers: HeaderMap,
     request: Request,
@@ -248,15 +278,22 @@ async fn require_local(
     if !client.is_local || !is_allowed_host(host) {
         return (StatusCode::FORBIDDEN, client.port_forward_hint()).into_response();
     }
+    let Some(path) = page.token.strip_from(request.uri().path()) else {
+        return (StatusCode::FORBIDDEN, NO_TOKEN).into_response();
+    };
     // A cross-site request cannot read the response, but would occupy a connection slot. Links to
     // the dashboard are still allowed.
     let is_cross_site = headers.get("sec-fetch-site").is_some_and(|site| site == "cross-site");
-    if is_cross_site && request.uri().path() != "/" {
+    if is_cross_site && !path.is_empty() {
         return StatusCode::FORBIDDEN.into_response();
     }
     let mut response = next.run(request).await;
     let headers = response.headers_mut();
-    for (name, value) in [(CONTENT_SECURITY_POLICY, SECURITY_POLICY), (CACHE_CONTROL, "no-store")] {
+    for (name, value) in [
+        (CONTENT_SECURITY_POLICY, SECURITY_POLICY),
+        (CACHE_CONTROL, "no-store"),
+        (REFERRER_POLICY, "no-referrer"),
+    ] {
         headers.insert(name, axum::http::HeaderValue::from_static(value));
     }
     response
@@ -308,6 +345,9 @@ async fn serve_metrics(State(overviews): State<Arc<OverviewCache>>) -> Response 
     ([(CONTENT_TYPE, "text/plain; version=0.0.4")], prometheus(&metrics)).into_response()
 }
 
+/// The response to a request without the current token.
+const NO_TOKEN: &str = "This dashboard opens only through its link, which changes when the node \
+    restarts. Run `tellwire dashboard` to print the link.\n";
 /// The content security policy: the dashboard loads nothing from other origins and cannot be
 /// framed.
 const SECURITY_POLICY: &str =

@@ -296,15 +296,25 @@ function show(overview) {
   document.querySelector("main").hidden = false;
 }
 
-function showNoResponse() {
-  document.title = "no answer";
-  setHealth("bad", "The node does not answer");
+function showOutage(title, headline) {
+  document.title = title;
+  setHealth("bad", headline);
   downing = undefined;
   showCountdown();
   byId("viewpoint").textContent = document.querySelector("main").hidden
     ? ""
     : "The tables show the last update received.";
   byId("problems").replaceChildren();
+}
+
+const showNoResponse = () => showOutage("no answer", "The node does not answer");
+
+// A restarted node has another token, and refuses this page's link.
+async function checkLink() {
+  const response = await fetch("./").catch(() => undefined);
+  if (response?.status !== 403) return;
+  clearTimeout(updateTimer);
+  showOutage("link expired", "This link has expired. Run `tellwire dashboard` for the new link");
 }
 
 setInterval(showCountdown, 250);
@@ -330,6 +340,7 @@ live.onmessage = (message) => {
 // reconnects, so only a repeated or permanent error is reported.
 live.onerror = () => {
   if (hasStreamError || live.readyState === EventSource.CLOSED) showNoResponse();
+  if (live.readyState === EventSource.CLOSED) checkLink();
   hasStreamError = true;
 };
 resetUpdateTimeout(20000);

@@ -24,9 +24,8 @@ impl NodeBuilder {
     /// Adds a read-only view of the keys, states, rows and pending messages of entities to the
     /// [dashboard](Self::dashboard).
     ///
-    /// **The dashboard has no login, so every user and program on this machine can then read all
-    /// states.** For a kind that this node does not host, the hosts' [`admin`](Self::admin) must
-    /// accept this node.
+    /// Anyone on this machine who has the dashboard's link can then read all states. For a kind
+    /// that this node does not host, the hosts' [`admin`](Self::admin) must accept this node.
     pub fn dashboard_states(self) -> Self {
         self.before_opening(|node| {
             node.core().slots.insert(Arc::new(Enabled));
@@ -51,9 +50,12 @@ pub(super) fn is_enabled(node: &Node) -> bool {
 
 pub(super) fn routes(node: &Node) -> Router<Arc<OverviewCache>> {
     Router::new()
-        .route("/states", get(static_file("text/html; charset=utf-8", include_str!("states.html"))))
-        .route("/states.js", get(static_file("text/javascript", include_str!("states.js"))))
-        .route("/states/read", post(read))
+        .route(
+            "/{token}/states",
+            get(static_file("text/html; charset=utf-8", include_str!("states.html"))),
+        )
+        .route("/{token}/states.js", get(static_file("text/javascript", include_str!("states.js"))))
+        .route("/{token}/states/read", post(read))
         .route_layer(from_fn_with_state(node.downgrade(), require_enabled))
         .with_state(node.downgrade())
 }

@@ -49,6 +49,9 @@ pub(crate) async fn run(
                 .await
         }
         Command::Ping { member } => ping(&select_admin(connection, member).await?, as_json).await,
+        Command::Dashboard { member } => {
+            dashboard(&select_admin(connection, member).await?, as_json).await
+        }
         Command::States(args) => states::list(admin, args, as_json).await,
         Command::State(args) => states::state(admin, &args, as_json).await,
         Command::Reindex { kind } => states::reindex(admin, &kind, as_json).await,
@@ -92,6 +95,17 @@ async fn ping(admin: &Admin, as_json: bool) -> Result<(), CliError> {
         json(&serde_json::json!({ "ms": elapsed_ms }))
     } else {
         line(&format!("{elapsed_ms:.2} ms"))
+    }
+}
+
+async fn dashboard(admin: &Admin, as_json: bool) -> Result<(), CliError> {
+    match admin.dashboard_url().await? {
+        Some(url) if as_json => json(&serde_json::json!({ "url": url })),
+        Some(url) => line(&url),
+        None => Err(CliError::Refused(format!(
+            "{} serves no dashboard; call `.dashboard(…)` on its builder, or pass `page` in Python",
+            admin.address()
+        ))),
     }
 }
 
