@@ -60,8 +60,8 @@ def _describe(error: Exception, field_names: Collection[str]) -> str:
         location = text.removeprefix(own_text) if text.startswith(own_text) else ""
         return (own_text if isinstance(cause, UndecodableError) else _origin(cause)) + location
     if invalid := _INVALID_MEMBER.match(text):
-        location = _LOCATION.search(text)
-        return invalid[0] + (location[0] if location else "")
+        suffix = _LOCATION.search(text)
+        return invalid[0] + (suffix[0] if suffix else "")
     return text
 
 
