@@ -306,8 +306,8 @@ impl Admin {
         Ok(self.ask::<u64>(&Query::DiscardMessage { kind: kind.to_owned(), id }).await? > 0)
     }
 
-    /// Returns the link to the node's dashboard, or `None` if the node serves no dashboard. The link
-    /// contains a secret token, and works on the node's machine.
+    /// Returns the link to the node's dashboard, or `None` if the node serves no dashboard. The
+    /// link contains a secret token, and works on the node's machine.
     ///
     /// # Errors
     /// Returns an [`AdminError`] if the query fails.
