@@ -17,7 +17,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
-use crate::common::{LONG, association, pause, within};
+use crate::common::{LONG, association, within};
 
 /// The environment of a user's processes.
 struct User {
@@ -139,7 +139,7 @@ async fn another_user_cannot_take_over_the_address_of_a_stopped_peer() {
         // The first asks can fail because of the old link.
         while !association(&node, &address).last_failure.is_some_and(|why| why.contains(FILE)) {
             ask_back(&node, &address).await.unwrap_err();
-            pause().await;
+            tokio::task::yield_now().await;
         }
     };
     within("the refusal", refused).await;
