@@ -294,6 +294,7 @@ impl KeyOwners for KnownKeys {
             may_be: MayBe::Named,
             is_client_only: owner.is_client,
             is_revocable: true,
+            is_own_renewed: Box::new(|| false),
             subject: format!("the key {:016x} in the database", fnv1a(key.iter().copied())),
             revalidate: Box::new(move || {
                 let is_revoked = self.table.lock().present(&key).is_none();

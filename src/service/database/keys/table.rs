@@ -34,6 +34,8 @@ struct Accepted {
     used_at: Option<Instant>,
     /// The latest time at which the key was known not to be revoked.
     confirmed_at: Option<Instant>,
+    /// The latest time at which this process has read a recent row of the key.
+    recent_at: Option<Instant>,
     /// The number of consecutive rounds in which the row was found absent.
     absences: u8,
     /// The number of rounds since the latest confirmation in which the database was available.
@@ -55,8 +57,14 @@ impl KeyTable {
     /// keep it alive.
     pub(super) fn insert(&mut self, key: &[u8], owner: Owner, doubts: u8) {
         if self.keys.len() < MAX_LISTED && owner.address.parse::<Address>().is_ok() {
-            let accepted =
-                Accepted { owner, used_at: None, confirmed_at: None, absences: 0, doubts };
+            let accepted = Accepted {
+                owner,
+                used_at: None,
+                confirmed_at: None,
+                recent_at: None,
+                absences: 0,
+                doubts,
+            };
             self.keys.entry(key.to_vec()).or_insert(accepted);
         }
     }
@@ -84,7 +92,17 @@ impl KeyTable {
         for row in rows.iter().filter(|row| row.is_recent) {
             let owner = || Owner { address: row.address.clone(), is_client: row.is_client };
             self.confirm(&row.key, owner);
+            if let Some(accepted) = self.keys.get_mut(&row.key) {
+                accepted.recent_at = Some(Instant::now());
+            }
         }
+    }
+
+    /// Returns the addresses of the nodes that can write to the directory, as their recent rows
+    /// show. Neither a restored row nor the word of a member puts a node on this list.
+    pub(super) fn recent_nodes(&self) -> Vec<Address> {
+        let recent = self.keys.values().filter(|it| !it.owner.is_client && it.has_recent_row());
+        recent.filter_map(|accepted| accepted.owner.address.parse().ok()).collect()
     }
 
     /// Starts a round with the keys that have `rows`, or with `None` if the listing has failed.
@@ -188,6 +206,10 @@ impl Accepted {
 
     fn is_in_use(&self) -> bool {
         self.used_at.is_some_and(|at| at.elapsed() < IN_USE_FOR)
+    }
+
+    fn has_recent_row(&self) -> bool {
+        self.absences == 0 && self.recent_at.is_some_and(|at| at.elapsed() < CONFIRMED_FOR)
     }
 
     fn is_confirmed(&self) -> bool {

@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
+mod joins;
 mod random;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -366,6 +367,39 @@ async fn linked_client_keeps_its_row_without_the_database() {
     member.keys.directory.remove_stale("Shop", Vec::new()).await.unwrap();
     assert!(stays_valid(&link, 60).await);
     assert_eq!(member.identify(&dead).await.err(), Some(LinkErrorKind::Authentication));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_recent_row_of_a_node_makes_it_a_voucher_for_a_joining_node() {
+    let database = SimulatedDatabase::new();
+    let silent = Process::silent(&database, "bob").await;
+    let witness = Process::start(&database, "ada", None).await;
+    let revoked = Process::start(&database, "cy", None).await;
+    let _client = Process::start(&database, "client", None).await;
+    sleep(30 * SECOND).await;
+    let joiner = Process::start(&database, "dee", Some(&witness)).await;
+    joiner.identify(&silent).await.unwrap();
+    let hosts = || {
+        let nodes = joiner.keys.table.lock().recent_nodes();
+        let mut hosts = Vec::from_iter(nodes.iter().map(|node| node.host().to_owned()));
+        hosts.sort();
+        hosts
+    };
+    sleep(SECOND).await;
+    assert_eq!(hosts(), ["ada", "cy", "dee"]);
+
+    let backup = database.server.checkpoint().unwrap();
+    revoked.delete_row().await;
+    sleep(RENEW_INTERVAL + SECOND).await;
+    assert_eq!(hosts(), ["ada", "dee"]);
+    sleep(30 * SECOND).await;
+    database.server.revert_to(backup).unwrap();
+    sleep(3 * RENEW_INTERVAL).await;
+    assert_eq!(hosts(), ["ada", "dee"]);
+
+    joiner.connection.cut();
+    sleep(16 * SECOND).await;
+    assert!(hosts().is_empty());
 }
 
 #[tokio::test]

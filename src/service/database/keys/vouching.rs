@@ -1,7 +1,8 @@
 //! Queries to the members about keys for which the database gives no answer or an outdated row.
 //!
 //! Only members are asked, and only over authenticated links. A member can write to the directory,
-//! so its word grants nothing that it could not grant otherwise.
+//! so its word grants nothing that it could not grant otherwise. A joining node knows no members
+//! yet, and asks the nodes whose recent rows prove the same ability.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,7 +17,7 @@ use super::{Key, KnownKeys};
 use crate::address::UniqueAddress;
 use crate::codec::{Bincode, RemoteMessage};
 use crate::deterministic::watch;
-use crate::membership::MemberStatus;
+use crate::membership::{MemberStatus, Phase};
 use crate::node::cluster::{Cluster, ClusterView};
 use crate::node::core::Core;
 use crate::node::hooks::{self, ServicePlan};
@@ -111,15 +112,34 @@ impl LinkedMembers {
         let mut members: Vec<_> = if let Some(catalog) = self.core.slots.get::<Replica>() {
             catalog.nodes().iter().map(|listed| listed.node.clone()).collect()
         } else {
-            let state = self.view.borrow().state.clone();
-            let members = state.members().iter();
-            let members = members.filter(|member| member.status() != MemberStatus::Down);
-            members.map(|member| member.node().clone()).collect()
+            self.fellow_members()
         };
         members.retain(|member| {
             self.core.peers.view(member.address(), |peer| may_vouch(peer, member)) == Some(true)
         });
         members
+    }
+
+    /// Returns the members of this node's cluster or, while it joins, the nodes with recent rows.
+    fn fellow_members(&self) -> Vec<UniqueAddress> {
+        let view = self.view.borrow();
+        let (phase, state) = (view.phase, view.state.clone());
+        drop(view);
+        if phase == Phase::Joining {
+            return self.recent_nodes();
+        }
+        let members = state.members().iter();
+        let members = members.filter(|member| member.status() != MemberStatus::Down);
+        members.map(|member| member.node().clone()).collect()
+    }
+
+    fn recent_nodes(&self) -> Vec<UniqueAddress> {
+        let Some(known) = self.core.slots.get::<KnownKeys>() else { return Vec::new() };
+        let mut addresses = known.table.lock().recent_nodes();
+        addresses.sort_unstable();
+        addresses.dedup();
+        let incarnation = |address| self.core.peers.view(address, |peer| peer.view().peer.clone());
+        addresses.iter().filter_map(incarnation).flatten().collect()
     }
 }
 
