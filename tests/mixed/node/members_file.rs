@@ -7,8 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tellwire::Node;
+use tellwire::address::{Address, Endpoint};
 use tellwire::membership::MemberStatus;
 use tellwire::node::{Actor, Context};
+use tellwire::transport::{Link, Listener, Privacy, TcpTransport, Transport, TransportError};
 use tokio::task::spawn_blocking;
 
 use super::endpoint;
@@ -16,6 +18,7 @@ use super::endpoint;
 /// Answers each line of input with the number of members that are `Up`.
 pub(super) async fn run(log: &str, file: &str, seeds: &[String]) -> Result<(), Box<dyn Error>> {
     let builder = Node::builder("Mixed")
+        .transport(OneMachine(TcpTransport::new()))
         .listen(endpoint())
         .advertise(by_name(&endpoint()))
         .seeds(seeds.iter().map(|seed| by_name(seed)))
@@ -40,10 +43,33 @@ pub(super) async fn run(log: &str, file: &str, seeds: &[String]) -> Result<(), B
     Ok(())
 }
 
-/// Spells the loopback address so that a node takes it for the name of another machine, while the
-/// system's resolver still returns the same address.
+/// Replaces the loopback address by a name, so that the rules for several machines apply.
 fn by_name(endpoint: &str) -> String {
-    endpoint.replace("127.0.0.1", "0x7f000001")
+    endpoint.replace(LOOPBACK, "machine.test")
+}
+
+/// A TCP transport for which every name stands for the loopback address.
+#[derive(Debug)]
+struct OneMachine(TcpTransport);
+
+#[tellwire::async_trait]
+impl Transport for OneMachine {
+    fn scheme(&self) -> &'static str {
+        self.0.scheme()
+    }
+
+    fn privacy(&self) -> Privacy {
+        self.0.privacy()
+    }
+
+    async fn listen(&self, endpoint: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
+        self.0.listen(endpoint).await
+    }
+
+    async fn dial(&self, to: &Address) -> Result<Link, TransportError> {
+        let to = Address::new(to.scheme(), to.system(), LOOPBACK, to.port());
+        self.0.dial(&to.map_err(|_| TransportError::Closed)?).await
+    }
 }
 
 /// Keeps appending the number of a run to the log that all nodes share.
@@ -59,3 +85,5 @@ struct Idle;
 impl Actor<u64> for Idle {
     async fn receive(&mut self, _: u64, _: &mut Context) {}
 }
+
+const LOOPBACK: &str = "127.0.0.1";
