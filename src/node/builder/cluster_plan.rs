@@ -281,10 +281,9 @@ impl ClusterPlan {
         match self.reach {
             // A node with a sink forms no cluster.
             _ if self.lease.is_some() || self.sink.is_some() => FormationRule::Timeout,
-            Some(Reach::OneMachine { has_fixed_address }) => FormationRule::OneMachine {
-                has_fixed_address: has_fixed_address
-                    && self.without_seeds != WithoutSeeds::FormsCluster,
-            },
+            Some(Reach::OneMachine { has_fixed_address }) => {
+                FormationRule::OneMachine { has_fixed_address }
+            }
             _ if has_file => FormationRule::MembersFile,
             _ if self.without_seeds == WithoutSeeds::FormsCluster => FormationRule::SingleNode,
             _ => FormationRule::Unguarded,
