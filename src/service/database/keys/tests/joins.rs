@@ -52,6 +52,7 @@ impl Site {
         let (publish, own) = watch::channel(Key::new());
         let transport = Keyed { network: self.network.clone(), known: Arc::clone(&known), own };
         let builder = Node::builder("Shop").transport(transport).listen(format!("mem://{name}:1"));
+        let builder = builder.random_seed(fnv1a(name.bytes()));
         let node = builder.start_in(connection.store()).await.unwrap();
         let filter = Filter::Addresses(vec![node.address().to_string()]);
         let row = directory.select("Shop", filter).await.unwrap().remove(0);
