@@ -138,7 +138,6 @@ codes! {
     EntityIndexStale "entity.index_stale" "entity index is unavailable until it is rebuilt",
     MessageFieldsDropped "message.fields_dropped" "fold stores no snapshots, because records have fields that this build does not know",
     EntityRebalanceDelayed "entity.rebalance_delayed" "rebalancing of entity shards is delayed",
-    NodeUnauthenticated "node.unauthenticated" "node accepts connections without authentication",
     MessageInternalTooLarge "message.internal_too_large" "internal message exceeds the limit of a peer",
     StoreUpkeepFailed "store.upkeep_failed" "background maintenance of the store failed",
     ActorRestarting "actor.restarting" "actor restarts repeatedly",
