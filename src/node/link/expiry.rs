@@ -151,10 +151,11 @@ async fn watch_renewal(context: &LinkContext, names: &PeerNames) {
         // The peer listens, but its certificate cannot answer a dial.
         return;
     }
-    let deadline = now() + RENEWAL_GRACE_PERIOD;
+    let mut deadline = None;
     let turns = core.slots.get_or_init(|| Arc::new(RenewalTurn(Semaphore::new(1))));
     // The semaphore is fair, so a busy link lets the other links go first after each attempt.
     while let Some(Ok(_turn)) = context.closing.run_until_cancelled(turns.0.acquire()).await {
+        let deadline = *deadline.get_or_insert(now() + RENEWAL_GRACE_PERIOD);
         let request = if now() < deadline { Request::DuringTurn } else { Request::Now };
         let has_ended = close_within(request, POLL_INTERVAL, context).await;
         // The writer runs in this task, so it cannot close the link between these two statements.
@@ -166,7 +167,20 @@ async fn watch_renewal(context: &LinkContext, names: &PeerNames) {
                 drop_link(context, renewal_reason()).await;
             }
             redial_when_ended(context).await;
-            core.tasks.cancel.run_until_cancelled(tokio::time::sleep(RECONNECT_PAUSE)).await;
+            core.tasks.cancel.run_until_cancelled(wait_for_new_link(context)).await;
+            return;
+        }
+    }
+}
+
+/// Waits until the peer has accepted a new link, for at most `RECONNECT_TIMEOUT`. A certificate
+/// that the peers reject then costs one link, instead of all links within seconds.
+async fn wait_for_new_link(context: &LinkContext) {
+    let deadline = now() + RECONNECT_TIMEOUT;
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let active = context.peer.gate().active;
+        if active.is_some_and(|link| link != context.link) || now() >= deadline {
             return;
         }
     }
@@ -258,8 +272,8 @@ const ASK_GRACE_PERIOD: Duration = Duration::from_secs(10);
 const RENEWAL_GRACE_PERIOD: Duration = Duration::from_secs(5 * 60);
 /// How long a renewal waits for the peer to close its side of a link.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time that a link gets to reconnect before the next link is closed.
-const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
+/// How long a renewal waits for a link to come back before it closes the next link.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
 #[cfg(test)]
 mod tests {
@@ -456,6 +470,26 @@ mod tests {
             assert_eq!(node.associations()[0].activations, 2);
         }
         assert_eq!(client.associations()[0].activations, 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn renewal_pauses_while_a_link_does_not_come_back() {
+        let net = InProcessNetwork::new();
+        let renewed_at = now() + MINUTE;
+        // Dials of a peer with a client-only certificate fail.
+        let certificate = move || {
+            let is_own_renewed = Box::new(move || now() >= renewed_at);
+            let is_client_only = now() >= renewed_at;
+            Some(PeerCertificate { is_client_only, is_own_renewed, ..client_certificate() })
+        };
+        let server = Node::builder("Test").listen("mem://server:1");
+        let server = server.transport(MockCertificates::new(&net, certificate));
+        let server = server.start().await.unwrap();
+        let double = async |number: u32, cx: &mut Context| cx.reply(&(2 * number));
+        server.spawn("/user/double", double).unwrap();
+        let nodes = [connect(&net, "ada", &server).await, connect(&net, "bob", &server).await];
+        tokio::time::sleep(RECONNECT_TIMEOUT).await;
+        assert_eq!(nodes.iter().filter(|node| is_up(&server, &node.address())).count(), 1);
     }
 
     #[tokio::test(start_paused = true)]
