@@ -50,6 +50,25 @@ async fn members_find_restarted_seeds_on_one_machine_in_time() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn members_find_restarted_first_seed_that_lists_only_itself() {
+    for is_single_node in [false, true] {
+        let each = move |index, node: NodeBuilder| {
+            let node = node.preset(Preset::Lan);
+            if is_single_node && index == 0 {
+                return node.single_node();
+            }
+            node.seeds([0, index].map(|seed| format!("mem://Test@node-{seed}:1")))
+        };
+        let (network, runs) = start_hosts(lan(3).on_one_machine().each(each)).await;
+        network.crash(0).await.unwrap();
+        sleep(Duration::from_secs(20)).await;
+        runs.host(&network.restart(0).await.unwrap()).unwrap();
+        runs.wait_for_recovery(&network).await;
+        assert_eq!(runs.overlaps(), 0, "single node: {is_single_node}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn first_seed_on_one_machine_waits_for_silent_seed_but_not_for_absent_seed() {
     let network = lan(2).seeds([0, 1]).on_one_machine().start().await.unwrap();
     network.isolate(1).unwrap();

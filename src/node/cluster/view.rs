@@ -193,7 +193,8 @@ impl ClusterView {
         let founder = self.unguarded_founder.as_ref()?;
         Some(format!(
             "{founder} has formed this cluster without a members file, so an earlier cluster may \
-             still be running; restart that node with a members file"
+             still be running; restart that node with a members file, and with a running member \
+             among its seeds"
         ))
     }
 

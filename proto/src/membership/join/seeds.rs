@@ -74,6 +74,11 @@ impl Joiner {
         self.seeds.iter().filter(|seed| **seed != self.self_address)
     }
 
+    /// Returns the seed that may form a cluster.
+    pub(in crate::membership) fn first_seed(&self) -> Option<&Address> {
+        self.seeds.first()
+    }
+
     /// Returns whether `address` is a seed.
     pub(in crate::membership) fn has_seed(&self, address: &Address) -> bool {
         self.seeds.contains(address)

@@ -20,7 +20,7 @@ pub enum FormationRule {
     #[default]
     Timeout,
     /// All nodes run on one machine, where a failed dial proves that a seed is absent. Members
-    /// that have lost all seeds keep asking the first seed.
+    /// that have lost the first seed keep asking for it.
     OneMachine {
         /// Whether the members of an earlier cluster may know this node's address. The work of a
         /// new cluster then waits for their requests.
@@ -37,7 +37,7 @@ pub enum FormationRule {
 /// The state of the rules about restarted first seeds.
 #[derive(Debug, Default)]
 pub(super) struct FirstSeed {
-    /// When this member last asked the first seed, after losing all seeds.
+    /// When this member last asked the first seed, after losing it.
     asked_at: Option<Instant>,
     /// The node that delays the work of this new cluster, as if it had been downed at this time.
     pub(super) hold: Option<(Instant, UniqueAddress)>,
@@ -67,25 +67,20 @@ impl Membership {
         self.joiner.handle_dial_results(is_absent);
     }
 
-    /// Returns the first seed, if this node is a member on one machine and has lost all seeds. The
-    /// seeds could then restart and form a cluster without hearing of this one.
+    /// Returns the first seed, if this node is a member on one machine and has lost that seed. The
+    /// seed could restart and form a cluster, because its own list need not name any member.
     #[must_use]
     pub fn watched_seed(&self) -> Option<&Address> {
         if !self.is_member() || !matches!(self.joiner.rule, FormationRule::OneMachine { .. }) {
             return None;
         }
         let reachability = self.gossip.reachability();
-        let is_present = |seed: &Address| {
-            self.gossip.members_at(seed).any(|member| {
-                !matches!(member.status(), MemberStatus::Down | MemberStatus::Exiting)
-                    && reachability.is_reachable(member.node())
-            })
-        };
-        let is_seed = self.joiner.has_seed(self.own.address());
-        if is_seed || self.joiner.other_seeds().any(is_present) {
-            return None;
-        }
-        self.joiner.other_seeds().next()
+        let seed = self.joiner.first_seed().filter(|seed| *seed != self.own.address())?;
+        let is_present = self.gossip.members_at(seed).any(|member| {
+            !matches!(member.status(), MemberStatus::Down | MemberStatus::Exiting)
+                && reachability.is_reachable(member.node())
+        });
+        (!is_present).then_some(seed)
     }
 
     /// Returns when the watched seed is asked next.

@@ -85,8 +85,8 @@ impl Gossiper {
         }
     }
 
-    /// Tells a joining node at which seeds no node of its system runs. A paused process accepts the
-    /// connection and lets the handshake time out, so only the other failures count.
+    /// Tells a joining node at which seeds no node of its system runs. Whatever accepts a
+    /// connection may be a member, unless it has named another system.
     pub(super) fn report_dial_results(&mut self) {
         if self.machine.phase() != Phase::Joining {
             return;
@@ -94,13 +94,19 @@ impl Gossiper {
         let core = &self.core;
         let is_refused = |peer: &Peer| {
             let view = peer.view();
-            view.link.up_since.is_none()
-                && view.last_error_kind().is_some_and(|kind| kind != LinkErrorKind::Timeout)
+            let is_absent = match view.last_error_kind() {
+                Some(LinkErrorKind::Connect | LinkErrorKind::Dns) => true,
+                Some(LinkErrorKind::Refused) => view.failure.other_system.is_some(),
+                _ => false,
+            };
+            is_absent && view.link.up_since.is_none()
         };
         self.machine.handle_dial_results(|seed| {
-            core.peers
-                .view(seed, is_refused)
-                .unwrap_or_else(|| !core.transports.contains_key(seed.scheme()))
+            // A seed that this node may not dial can never answer; see `is_ignored_by_all_seeds`.
+            let transport = core.transports.get(seed.scheme());
+            let may_dial =
+                transport.is_some_and(|transport| core.plaintext.allows(&**transport, seed.host()));
+            !may_dial || core.peers.view(seed, is_refused) == Some(true)
         });
     }
 
