@@ -55,8 +55,8 @@ async fn secret_mismatch_is_refused_and_both_sides_report_reason() {
         None => net.builder(),
     };
     for (host, guest, expected) in [
-        (Some(SECRET), None, "one of the two nodes has a shared secret, and the other has none"),
-        (None, Some(SECRET), "one of the two nodes has a shared secret, and the other has none"),
+        (Some(SECRET), None, "a shared secret or its user's secret, and the other has none"),
+        (None, Some(SECRET), "a shared secret or its user's secret, and the other has none"),
         (Some(SECRET), Some(OTHER_SECRET), "the two nodes have different shared secrets"),
     ] {
         let host = start(with_secret(host)).await;

@@ -4,20 +4,19 @@
 //! has its own directories.
 
 use std::fs::{self, Permissions};
-use std::io::Read;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::PathBuf;
 use std::process::Stdio;
 
 use tellwire::event::Reason;
-use tellwire::node::{AskError, Context, Peers};
-use tellwire::testkit::reserve_endpoint;
+use tellwire::membership::ClusterSettings;
+use tellwire::node::{AskError, AssociationSnapshot, Context, Peers};
 use tellwire::{Address, Node};
 use tempfile::TempDir;
-use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 
-use crate::common::{LONG, association, within};
+use crate::common::{LONG, until, within};
 
 /// The environment of a user's processes.
 struct User {
@@ -124,28 +123,33 @@ async fn dialled_node_is_trusted_only_if_it_has_the_same_user() {
 }
 
 #[tokio::test]
-async fn another_user_cannot_take_over_the_address_of_a_stopped_peer() {
-    let node = start_node().await;
-    let endpoint = reserve_endpoint("tcp");
-    let mut server = Server::start(&[], &[(ENDPOINT, &endpoint)]);
-    let address = server.address().await;
-    assert_eq!(ask_back(&node, &address).await, Ok(true));
-    server.0.kill().await.unwrap();
-
+async fn seed_of_another_user_is_refused() {
     let bob = User::new();
-    let mut successor = bob.serve(&[(ENDPOINT, &endpoint), (OPEN, "1")]);
-    successor.address().await;
-    let refused = async {
-        // The first asks can fail because of the old link.
-        while !association(&node, &address).last_failure.is_some_and(|why| why.contains(FILE)) {
-            ask_back(&node, &address).await.unwrap_err();
-            tokio::task::yield_now().await;
-        }
+    let mut server = bob.serve(&[(OPEN, "1")]);
+    let seed = server.address().await;
+    let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").seeds([&seed]);
+    let node = node.start().await.unwrap();
+    let is_refused = |link: &AssociationSnapshot| {
+        link.activations == 0 && link.last_failure.as_ref().is_some_and(|why| why.contains(FILE))
     };
-    within("the refusal", refused).await;
+    until("the refusal", || node.associations().iter().any(is_refused)).await;
 }
 
-/// Runs a node until the standard input closes.
+#[tokio::test]
+async fn dialled_node_of_another_user_cannot_join() {
+    let bob = User::new();
+    let mut server = bob.serve(&[(OPEN, "1"), (STANDALONE, "1")]);
+    let node = start_node().await;
+    node.cluster().join([node.address()]).await.unwrap();
+    assert_eq!(ask_back(&node, &server.address().await).await, Ok(false));
+    let seed = format!("{}\n", node.address());
+    server.0.stdin.as_mut().unwrap().write_all(seed.as_bytes()).await.unwrap();
+    // A join takes two requests.
+    until("the requests to join", || node.stats().gossip_received > 3).await;
+    assert_eq!(node.cluster().members().len(), 1);
+}
+
+/// Runs a node until the standard input closes. Each line of the input is a seed to join.
 #[tokio::test]
 #[ignore = "runs in a child process started by another test"]
 #[expect(clippy::print_stdout, reason = "the parent test reads this output")]
@@ -153,7 +157,8 @@ async fn child_node() {
     let Ok(endpoint) = std::env::var(ENDPOINT) else { return };
     let builder = Node::builder("Shop").listen(endpoint).admin(Peers::Trusted);
     let builder = if std::env::var(OPEN).is_ok() { builder.allow_plaintext() } else { builder };
-    let node = match builder.start().await {
+    let builder = if std::env::var(STANDALONE).is_ok() { builder.standalone() } else { builder };
+    let node = match builder.cluster_settings(ClusterSettings::local()).start().await {
         Ok(node) => node,
         Err(error) => return println!("\nfailed {error}"),
     };
@@ -166,7 +171,10 @@ async fn child_node() {
     let client = Node::builder("Shop").client().start().await.unwrap();
     assert_eq!(client.resolve(echo.path()).unwrap().ask(&7_u32, LONG).await, Ok(7_u32));
     println!("\nstarted {}", node.address());
-    tokio::task::spawn_blocking(|| std::io::stdin().read(&mut [0])).await.unwrap().unwrap();
+    let next_line = || tokio::task::spawn_blocking(|| std::io::stdin().lines().next());
+    while let Some(seed) = next_line().await.unwrap() {
+        node.cluster().join([seed.unwrap()]).await.unwrap();
+    }
 }
 
 async fn echo(number: u32, cx: &mut Context) {
@@ -254,5 +262,7 @@ impl Server {
 const FILE: &str = "TELLWIRE_SECRET_FILE";
 /// The variable with the endpoint of the child's node.
 const ENDPOINT: &str = "USER_SECRET_TEST_ENDPOINT";
+/// The variable that makes the child call `standalone`.
+const STANDALONE: &str = "USER_SECRET_TEST_STANDALONE";
 /// The variable that makes the child call `allow_plaintext`.
 const OPEN: &str = "USER_SECRET_TEST_OPEN";

@@ -283,7 +283,7 @@ pub enum Refusal {
     /// One node requires proof of the shared secret, and the other node provides none.
     ///
     /// Like `OtherSecret`, this variant is sent only to nodes that support shared secrets.
-    #[error("one of the two nodes has a shared secret, and the other has none")]
+    #[error("one node requires a shared secret or its user's secret, and the other has none")]
     NoSecret,
     /// The nodes have different shared secrets.
     #[error("the two nodes have different shared secrets")]

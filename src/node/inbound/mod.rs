@@ -375,7 +375,7 @@ impl Dispatcher {
         if self.from.peer.view().is_client_only() {
             return self.report_client_only(pdu);
         }
-        if let Some(from) = &self.from.node {
+        if let Some(from) = self.possible_member() {
             let outcome = catch_unwind(AssertUnwindSafe(|| self.core.gossip.receive(from, pdu)));
             // Consult the throttle only after a panic, because other log lines share the budget.
             if let Some(held_back) = outcome.err().and_then(|_| self.core.log.admit()) {
@@ -386,7 +386,9 @@ impl Dispatcher {
 
     /// Returns the peer, unless it cannot be a member.
     fn possible_member(&self) -> Option<&UniqueAddress> {
-        let may_be_member = self.is_active && !self.from.peer.view().is_client_only();
+        let view = self.from.peer.view();
+        let may_be_member =
+            self.is_active && !view.is_client_only() && !view.identity.is_other_user;
         self.from.node.as_ref().filter(|_| may_be_member)
     }
 

@@ -195,15 +195,21 @@ impl LinkHandle {
         claimed: &UniqueAddress,
     ) -> Result<(), Refusal> {
         check_names(self.peer_names.as_ref(), claimed.address())?;
-        // Otherwise another user could take the port of a stopped member, and with it the member's
-        // rights.
-        let needs_user_secret = core.secrets.is_user_required()
-            && self.offered_secrets(core, peer).user.is_some()
-            && peer.view().identity.was_same_user;
-        if needs_user_secret && !self.shared.is_same_user() {
-            return Err(Refusal::OtherSecret);
+        // Any user can take the port of a seed or of a stopped member.
+        let is_for_cluster =
+            || core.gossip.has_member_at(&peer.address) || peer.view().is_discovery_target();
+        if self.leads_to_other_user(core, peer) && is_for_cluster() {
+            return Err(Refusal::NoSecret);
         }
         self.shared.check_proof(core, claimed)
+    }
+
+    /// Returns whether this node has dialled a local peer that its own listener would not admit.
+    fn leads_to_other_user(&self, core: &Core, peer: &Peer) -> bool {
+        self.is_dialled
+            && core.secrets.is_user_required()
+            && self.offered_secrets(core, peer).user.is_some()
+            && !self.shared.is_same_user()
     }
 
     /// Returns the secrets that this node offers on the link, which it has dialled.

@@ -53,7 +53,8 @@ impl Reporter<'_> {
         view.link.remote_host = link.and_then(|link| link.remote_host.clone());
         let is_plaintext = |scheme: &str| self.core.privacy(scheme) == Some(Privacy::Plaintext);
         let is_same_user = link.is_some_and(|link| link.shared.is_same_user());
-        view.identity.was_same_user |= is_same_user;
+        view.identity.is_other_user =
+            link.is_some_and(|link| link.leads_to_other_user(self.core, self.peer));
         let could_dial_in = self.core.bound.iter().any(|endpoint| is_plaintext(endpoint.scheme()))
             && (is_same_user || !self.core.secrets.is_user_required());
         view.link.is_outbound_plaintext = link.is_some_and(|link| link.is_dialled)

@@ -69,8 +69,9 @@ pub(crate) struct PeerIdentity {
     pub(crate) dialled_as_client: bool,
     /// Whether the peer has presented a certificate or proved knowledge of the shared secret.
     pub(crate) is_authenticated: bool,
-    /// Whether any node at this address has proved the secret of this node's user.
-    pub(crate) was_same_user: bool,
+    /// Whether this node has dialed the peer on this machine, and would not admit it because it
+    /// lacks the user's secret. Such a peer can exchange messages, but is never a member.
+    pub(crate) is_other_user: bool,
     /// Whether the peer is known to be on this machine.
     pub(crate) is_local: bool,
     /// Whether the peer's shared secret differs from this node's secret, with both secrets being
