@@ -352,13 +352,13 @@ mod tests {
         let text = json!({
             "association": { "ping-interval": "1m 30s", "give_up_after": "forever" },
             "outbox": { "max_bytes": "2 MB", "max_bulk_bytes": 65536 },
-            "cluster": { "when_downed": "shut-down", "weakly_up_after": "1d" },
+            "cluster": { "when_downed": "shut-down", "leave_timeout": "1d" },
         });
         let settings: Settings = serde_json::from_value(text).unwrap();
         let mut expected = Settings::default();
         expected.association.ping_interval = Duration::from_secs(90);
         expected.association.give_up_after = Duration::MAX;
-        expected.cluster.weakly_up_after = Some(Duration::from_secs(86_400));
+        expected.cluster.leave_timeout = Duration::from_secs(86_400);
         (expected.outbox.max_bytes, expected.outbox.max_bulk_bytes) = (2 << 20, 65_536);
         expected.cluster.when_downed = WhenDowned::ShutDown;
         assert_eq!(settings, expected);
@@ -383,7 +383,7 @@ mod tests {
                 "unknown setting `colour`; expected one of: association, outbox",
             ),
             (json!({ "association": { "ping_interval": 5 } }), "expected a duration with a unit"),
-            (json!({ "cluster": { "weakly_up_after": 0 } }), "expected a duration with a unit"),
+            (json!({ "cluster": { "leave_timeout": 0 } }), "expected a duration with a unit"),
             (
                 json!({ "association": { "ping_interval": "5 potatoes" } }),
                 "\"5 potatoes\", expected a duration",

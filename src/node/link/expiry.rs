@@ -516,8 +516,9 @@ mod tests {
         let (server, renewals) = start_renewing(&net).await;
         let count = Arc::<AtomicU64>::default();
         let received = Arc::clone(&count);
-        let in_order = async move |number: u64, _: &mut Context| {
+        let in_order = move |number: u64, _: &mut Context| {
             count.fetch_add(u64::from(count.load(Ordering::Relaxed) == number), Ordering::Relaxed);
+            std::future::ready(())
         };
         server.spawn("/user/count", in_order).unwrap();
         let node = connect(&net, "ada", &server).await;
