@@ -69,6 +69,19 @@ async fn members_find_restarted_first_seed_that_lists_only_itself() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn members_find_sole_seed_that_restarts_with_empty_members_file() {
+    let (network, runs) = start_hosts(lan(5).seeds([0])).await;
+    for down_for in [0, 3_000, 20_600] {
+        network.crash(0).await.unwrap();
+        network.delete_members_file(0).unwrap();
+        sleep(Duration::from_millis(down_for)).await;
+        runs.host(&network.restart(0).await.unwrap()).unwrap();
+        runs.wait_for_recovery(&network).await;
+        assert_eq!(runs.overlaps(), 0, "after {down_for} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn first_seed_on_one_machine_waits_for_silent_seed_but_not_for_absent_seed() {
     let network = lan(2).seeds([0, 1]).on_one_machine().start().await.unwrap();
     network.isolate(1).unwrap();

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use super::Membership;
 use crate::address::{Address, UniqueAddress};
 use crate::membership::event::SINGLE_NODE;
-use crate::membership::member::MemberStatus;
+use crate::membership::member::{Member, MemberStatus};
 use crate::membership::pdu::Admission;
 
 /// What keeps a node from running work in a second cluster after a restart.
@@ -26,7 +26,8 @@ pub enum FormationRule {
         /// new cluster then waits for their requests.
         has_fixed_address: bool,
     },
-    /// The node has a members file. Without a usable record, every other seed must answer.
+    /// The node has a members file. Without a usable record, every other seed must answer. A sole
+    /// seed has nobody to ask, so the work of its new cluster waits as on one machine.
     MembersFile,
     /// The node admits no other member, so that no part of its cluster can outlive it.
     SingleNode,
@@ -67,20 +68,30 @@ impl Membership {
         self.joiner.handle_dial_results(is_absent);
     }
 
-    /// Returns the first seed, if this node is a member on one machine and has lost that seed. The
-    /// seed could restart and form a cluster, because its own list need not name any member.
+    /// Returns the first seed, if this member has lost that seed and keeps asking for it. The seed
+    /// could restart and form a cluster, because its own list need not name any member.
     #[must_use]
     pub fn watched_seed(&self) -> Option<&Address> {
-        if !self.is_member() || !matches!(self.joiner.rule, FormationRule::OneMachine { .. }) {
-            return None;
-        }
-        let reachability = self.gossip.reachability();
         let seed = self.joiner.first_seed().filter(|seed| *seed != self.own.address())?;
-        let is_present = self.gossip.members_at(seed).any(|member| {
+        let reachability = self.gossip.reachability();
+        let is_present = |member: &Member| {
             !matches!(member.status(), MemberStatus::Down | MemberStatus::Exiting)
                 && reachability.is_reachable(member.node())
-        });
-        (!is_present).then_some(seed)
+        };
+        if !self.is_member() || self.gossip.members_at(seed).any(is_present) {
+            return None;
+        }
+        let is_watcher = match self.joiner.rule {
+            FormationRule::Timeout | FormationRule::SingleNode => false,
+            FormationRule::OneMachine { .. } => true,
+            // A first seed that has other seeds waits for their answers instead.
+            FormationRule::MembersFile | FormationRule::Unguarded => {
+                let present = self.gossip.members().filter(|member| is_present(member));
+                self.joiner.other_seeds().nth(1).is_none()
+                    && present.take(MAX_REMOTE_WATCHERS).any(|member| *member.node() == self.own)
+            }
+        };
+        is_watcher.then_some(seed)
     }
 
     /// Returns when the watched seed is asked next.
@@ -101,11 +112,15 @@ impl Membership {
     pub(super) fn guard_formation(&mut self, now: Instant) {
         // The replacement of a former cluster rests on the answers of that cluster's members.
         let is_from_seeds = self.joiner.former_cluster().is_none();
+        let is_sole_seed = self.joiner.other_seeds().next().is_none();
         match self.joiner.rule {
             FormationRule::Unguarded if is_from_seeds || self.first_seed.was_unguarded => {
                 Arc::make_mut(&mut self.profile).add_unguarded_founder_role();
             }
             FormationRule::OneMachine { has_fixed_address: true } if is_from_seeds => {
+                self.delay_first_work(now);
+            }
+            FormationRule::MembersFile if is_from_seeds && is_sole_seed => {
                 self.delay_first_work(now);
             }
             _ => {}
@@ -156,3 +171,5 @@ impl Membership {
 const FIRST_WORK_DELAY: Duration = Duration::from_secs(1);
 /// The interval between requests to a watched seed. Several must fit into `FIRST_WORK_DELAY`.
 const SEED_PROBE_INTERVAL: Duration = Duration::from_millis(250);
+/// The number of members that ask for a seed on another machine, in a cluster of any size.
+const MAX_REMOTE_WATCHERS: usize = 3;
