@@ -63,7 +63,7 @@ async fn node_duration_settings_work_or_are_rejected_at_boundaries() {
     let default = Settings::local().association;
     let min_liveness_timeout = default.ping_interval + NS;
     let max_ping_interval = default.liveness_timeout - NS;
-    let rows: [Row<Settings, Duration>; 9] = [
+    let rows: [Row<Settings, Duration>; 8] = [
         ("association.connect_timeout", 10 * MS, HOUR / 6, "10ms..=600s", |s, v| {
             s.association.connect_timeout = v;
         }),
