@@ -114,6 +114,10 @@ async fn separately_formed_clusters_merge() {
     for (member, seeds) in [(0, [0, 2]), (1, [0, 2]), (2, [2, 0]), (3, [2, 0])] {
         cluster.join(member, &seeds).await;
     }
+    // On one machine, a first seed waits for a silent seed unless it is told to form a cluster.
+    for member in [0, 2] {
+        cluster.join(member, &[member]).await;
+    }
     let first = cluster.wait_all_up(&[0, 1]).await;
     let second = cluster.wait_all_up(&[2, 3]).await;
     assert_ne!(first, second);
