@@ -105,7 +105,6 @@ fn places() -> Vec<Place> {
         return vec![Place { path: path.into(), owner: None }];
     }
     let Ok(user) = current_user() else { return Vec::new() };
-    #[allow(deprecated, reason = "the function is correct since Rust 1.85, and restored in 1.87")]
     let home = env::home_dir().filter(|home| home.is_absolute());
     let temporary = env::temp_dir().join(format!("tellwire-secret-{user}"));
     let paths = home.map(|home| home.join(".tellwire-secret")).into_iter().chain([temporary]);
