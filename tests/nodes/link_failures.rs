@@ -77,7 +77,8 @@ async fn refusal_identifies_http_and_proxy_protocol() {
 #[tokio::test]
 async fn tls_client_learns_that_node_has_no_tls_transport() {
     let host = Net::Tcp.node().await;
-    let client = Net::tls().add_transport(Node::builder(SYSTEM).client()).start().await.unwrap();
+    let client = Net::tls().add_transport(Node::builder(SYSTEM).client());
+    let client = client.allow_plaintext().start().await.unwrap();
     let target = client.resolve(host.path("/user/nobody").unwrap()).unwrap();
     let host_reason = refusal(&host, || {
         tokio::spawn(async move { target.ask_if_up::<_, Doubled>(&Double(4), LONG).await });
