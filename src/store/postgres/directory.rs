@@ -123,7 +123,7 @@ impl Directory for Arc<PostgresBackend> {
 
 impl PostgresBackend {
     /// Runs a statement that may wait for a lock, and must therefore stay off the connection of the
-    /// leases. The statement uses an idle read connection, and opens one rather than wait for reads.
+    /// leases. The statement takes an idle read connection, or else opens a connection.
     async fn write_own_row(
         self: &Arc<Self>,
         sql: String,

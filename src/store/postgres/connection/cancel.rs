@@ -41,7 +41,7 @@ struct Lingering<T>(T);
 
 impl Route {
     /// Cancels the running query of a connection. Waits for at most [`CANCEL_WAIT`], after which
-    /// the request continues in the background.
+    /// the request continues on the store's runtime, which shuts down with the store.
     pub(crate) async fn cancel(&self, token: CancelToken) {
         let route = self.clone();
         let request = tokio::spawn(timeout(OUTAGE_TIMEOUT, async move {
