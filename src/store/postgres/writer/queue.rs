@@ -87,8 +87,8 @@ impl WriteQueue {
     /// Returns how long the latest batch may wait for a lock. The time of a call includes the usual
     /// waits for other nodes, so a much longer wait means that someone else has locked the row.
     ///
-    /// A retry most likely meets its lock again, and waits only briefly. The exception is a write to
-    /// a journal, which would never get its turn while other nodes keep appending.
+    /// A retry most likely meets its lock again, and waits only briefly. The exception is a write
+    /// to a journal, which would never get its turn while other nodes keep appending.
     pub(crate) fn lock_timeout(&self, batch: &Batch) -> Duration {
         if self.retried.is_some() && batch.journals().is_empty() {
             return SEARCH_LOCK_TIMEOUT;
