@@ -241,7 +241,8 @@ fn tasks_are_spawned_only_by_node_and_testkit() {
         // All QUIC links share a UDP socket, which needs a task to drive it.
         let is_quic = file.components().any(|part| part.as_os_str() == "quic");
         // A PostgreSQL store connects on a dedicated runtime, which shuts down with the store.
-        let is_store_runtime = file.ends_with("postgres/connection/settings/connect.rs");
+        let is_store_runtime = file.ends_with("postgres/connection/settings/connect.rs")
+            || file.ends_with("postgres/connection/cancel.rs");
         // A blocking task keeps paused time from advancing while a store's thread is working.
         let is_store_wait = file.ends_with("store/blocking.rs");
         // In a simulated run, tasks replace the writer thread.
