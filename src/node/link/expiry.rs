@@ -550,7 +550,7 @@ mod tests {
         let server = server.start().await.unwrap();
         let slow = async |(): (), cx: &mut Context| {
             tokio::time::sleep(MINUTE + CLIENT_PHASE / 2).await;
-            cx.reply(&());
+            cx.reply(&()).unwrap();
         };
         server.spawn("/user/slow", slow).unwrap();
         let transport = MockCertificates::new(&net, certificate).in_both_directions();
