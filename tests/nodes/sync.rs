@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tellwire::journal::{Journal, Retention, Store, SyncError, SyncReport};
-use tellwire::node::Peers;
+use tellwire::node::{Context, Peers};
 use tellwire::{Node, Settings};
 
 use crate::common::log::Log;
-use crate::common::{Net, within};
+use crate::common::{LONG, Net, long_link_timeouts, within};
 use crate::store::open;
 use crate::store_fixtures::on_each_store;
 
@@ -28,7 +28,18 @@ struct Site {
 
 impl Site {
     async fn new(store: &Store) -> Self {
-        let node = Net::Tcp.builder().start().await.unwrap();
+        Self::on(Net::Tcp.builder().start().await.unwrap(), store)
+    }
+
+    /// Starts a site that sends no pings, so that its counters show only the traffic of a test.
+    async fn without_pings(store: &Store) -> Self {
+        let mut settings = long_link_timeouts();
+        settings.association.ping_interval = Duration::from_secs(600);
+        settings.association.liveness_timeout = Duration::from_secs(3_000);
+        Self::on(Net::Tcp.builder().settings(settings).start().await.unwrap(), store)
+    }
+
+    fn on(node: Node, store: &Store) -> Self {
         let visits = node.journal::<String>("visits", store).unwrap();
         visits.open_to(Peers::Any).unwrap();
         Self { node, visits }
@@ -193,8 +204,13 @@ async fn concurrent_sync_preserves_causal_order() {
 #[tokio::test]
 async fn sync_stops_at_byte_limit_and_next_sync_resumes() {
     on_each_store(async |store| {
-        let site = Site::in_memory().await;
-        let hub = Site::new(&store).await;
+        let site = Site::without_pings(&Store::in_memory()).await;
+        let hub = Site::without_pings(&store).await;
+        // The handshake of the link is not part of a sync, so it must precede the measurements.
+        let echo = async |number: u64, cx: &mut Context| cx.reply(&number);
+        hub.node.spawn("/user/echo", echo).unwrap();
+        let echo = site.node.resolve(hub.node.path("/user/echo").unwrap()).unwrap();
+        echo.ask::<u64, u64>(&0, LONG).await.unwrap();
         let text = |from: &str, number| format!("{from} {number} {}", fastrand::u64(..));
         let texts = |from| (0..500).map(|number| text(from, number)).collect::<Vec<_>>();
         site.visits.append_all(&texts("site")).await.unwrap();
