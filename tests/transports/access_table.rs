@@ -142,7 +142,13 @@ impl Guest {
         match column {
             "join" => {
                 let cluster = self.node.cluster();
-                cluster.join([server.address()]).await.is_ok() && cluster.when_up().await.is_ok()
+                // A node whose handshake is refused keeps trying to join.
+                let refused = until("a refusal", || self.node.stats().handshakes_refused > 0);
+                cluster.join([server.address()]).await.is_ok()
+                    && tokio::select! {
+                        up = cluster.when_up() => up.is_ok(),
+                        () = refused => false,
+                    }
             }
             "tell" => actor.ask_if_up(&Double(4), LONG).await == Ok(Doubled(8)),
             "watch" => {
