@@ -383,7 +383,6 @@ mod tests {
                 "unknown setting `colour`; expected one of: association, outbox",
             ),
             (json!({ "association": { "ping_interval": 5 } }), "expected a duration with a unit"),
-            (json!({ "cluster": { "leave_timeout": 0 } }), "expected a duration with a unit"),
             (
                 json!({ "association": { "ping_interval": "5 potatoes" } }),
                 "\"5 potatoes\", expected a duration",
@@ -397,6 +396,10 @@ mod tests {
             let error = parse_error(text);
             assert!(error.contains(expected), "{error}");
         }
+        // For an optional duration, a bare zero could also mean "never".
+        let zero = json!({ "weakly_up_after": 0 });
+        let error = serde_json::from_value::<ClusterSettings>(zero).unwrap_err().to_string();
+        assert!(error.contains("expected a duration with a unit"), "{error}");
     }
 
     #[test]
