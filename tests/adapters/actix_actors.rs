@@ -85,6 +85,7 @@ async fn spawn() -> (Addr<ActixTill>, mpsc::UnboundedReceiver<Terminated>) {
     (run_in_system(|| ActixTill(Till::default(), sender).start()).await, terminations)
 }
 
+/// Guarantee: adapted-actors.
 #[tokio::test]
 async fn registered_actix_actor_handles_remote_messages() {
     let ada = start().await;

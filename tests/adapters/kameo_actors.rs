@@ -94,6 +94,7 @@ fn spawn() -> (ActorRef<KameoTill>, mpsc::UnboundedReceiver<(ActorId, bool)>) {
     (KameoTill::spawn(KameoTill { till: Till::default(), links }), died)
 }
 
+/// Guarantee: adapted-actors.
 #[tokio::test]
 async fn registered_kameo_actor_handles_remote_messages() {
     let ada = start().await;

@@ -73,6 +73,7 @@ async fn spawn() -> (ActorRef<TillMsg>, mpsc::UnboundedReceiver<String>) {
     (Actor::spawn(None, RactorTill(sender), Till::default()).await.unwrap().0, terminations)
 }
 
+/// Guarantee: adapted-actors.
 #[tokio::test]
 async fn registered_ractor_actor_handles_remote_messages() {
     let ada = start().await;

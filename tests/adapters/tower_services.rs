@@ -112,6 +112,7 @@ async fn service_is_called_only_when_ready() {
     assert_eq!(service.peak.load(Ordering::SeqCst), 1);
 }
 
+/// Guarantee: tower-shutdown.
 #[tokio::test]
 async fn shutdown_waits_for_running_requests() {
     let ada = start().await;

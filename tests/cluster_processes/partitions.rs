@@ -36,6 +36,7 @@ async fn unreachable_members_are_redialled_before_backoff_expires() {
     cluster.assert_none_downed();
 }
 
+/// Guarantee: one-survivor.
 #[tokio::test]
 async fn exactly_one_side_survives_lasting_partition() {
     let _permit = crate::acquire_permit().await;

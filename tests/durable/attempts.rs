@@ -190,6 +190,7 @@ async fn stream_survives_a_slow_commit_and_ends_with_a_rollback() {
     opened.recv().await.unwrap().send(&7).await.unwrap_err();
 }
 
+/// Guarantee: no-skipped-occurrence.
 #[tokio::test(start_paused = true)]
 async fn occurrence_waits_while_its_entity_cannot_start() {
     for fault in ["state", "hook"] {

@@ -108,6 +108,7 @@ async fn payment_commits_state_event_and_post_and_second_payment_is_rolled_back(
     }
 }
 
+/// Guarantee: durable-reminders.
 #[tokio::test]
 async fn reminder_fires_after_full_restart() {
     for backend in Backend::all() {

@@ -95,6 +95,7 @@ async fn former_host_commits_neither_state_nor_event_nor_post() {
     }
 }
 
+/// Guarantee: atomic-turn.
 #[tokio::test]
 async fn real_store_refuses_whole_turn_of_displaced_host() {
     for backend in Backend::all() {
@@ -119,6 +120,7 @@ async fn real_store_refuses_whole_turn_of_displaced_host() {
     }
 }
 
+/// Guarantee: atomic-turn.
 #[tokio::test(start_paused = true)]
 async fn state_and_effects_agree_after_commit_times_out() {
     // The connection is cut either before the request arrives, or before the response does.
@@ -250,6 +252,7 @@ async fn queued_asks_share_commits_only_with_group_commit() {
     }
 }
 
+/// Guarantee: group-commit.
 #[tokio::test(start_paused = true)]
 async fn failed_commit_fails_every_turn_that_has_seen_its_state() {
     let (_network, rig, connection) = simulated().await;
@@ -271,6 +274,7 @@ async fn failed_commit_fails_every_turn_that_has_seen_its_state() {
     rig.assert_applied(&[]).await;
 }
 
+/// Guarantee: turn-rollback.
 #[tokio::test(start_paused = true)]
 async fn failed_turn_in_a_group_rolls_back_only_itself() {
     let panicked = Err(AskError::Failed(Reason::Panicked).into());

@@ -12,6 +12,7 @@ use crate::script::{Hook, KEY, Numbers, Rig, SECOND, Scripted, Trace, script};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
+/// Guarantee: forgotten-entities.
 #[tokio::test]
 async fn deleted_entity_keeps_only_the_posts_of_other_senders() {
     for (backend, is_repair) in [false, true]

@@ -21,6 +21,7 @@ use crate::recorder::Signal::{Crash, Note, Wait};
 use crate::recorder::{Observer, Options, When, committed, host, post, remind, signals, stage};
 use crate::script::{Rig, SECOND, Step, script};
 
+/// Guarantee: restart-parks-nothing.
 #[tokio::test(start_paused = true)]
 async fn graceful_restarts_neither_park_nor_isolate_slow_messages() {
     let network = simulated_cluster(1, 0).await;

@@ -82,6 +82,7 @@ pub(crate) fn host_counters(node: &Node) {
     counters.persist_in(&node.store().unwrap()).start().unwrap();
 }
 
+/// Guarantee: database-failover.
 #[tokio::test(start_paused = true)]
 async fn single_node_waits_only_for_the_leases_of_a_crashed_predecessor() {
     let site = Site::default();
@@ -101,6 +102,7 @@ async fn single_node_waits_only_for_the_leases_of_a_crashed_predecessor() {
     }
 }
 
+/// Guarantee: database-failover.
 #[tokio::test(start_paused = true)]
 async fn service_resumes_after_any_subset_is_replaced_at_new_addresses() {
     let formation = Duration::from_millis(11_500);

@@ -42,6 +42,7 @@ fn tell(rig: &Rig, number: u64) -> Step {
     rig.step(move |cx| cx.tell(&cx.resolve(LISTENER).unwrap(), &number).unwrap())
 }
 
+/// Guarantee: turn-rollback.
 #[tokio::test(start_paused = true)]
 async fn failed_turn_leaves_no_trace_in_any_form() {
     for form in FORMS {

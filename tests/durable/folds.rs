@@ -70,6 +70,7 @@ async fn snapshot_of_another_type_is_neither_read_nor_overwritten() {
     assert_eq!(payments.fold("sum", 0, add).state().await, Ok(&600));
 }
 
+/// Guarantee: complete-fold.
 #[tokio::test]
 async fn fold_never_passes_an_unreadable_record() {
     let store = Store::in_memory();
@@ -84,6 +85,7 @@ async fn fold_never_passes_an_unreadable_record() {
     }
 }
 
+/// Guarantee: complete-fold.
 #[tokio::test]
 async fn fold_never_passes_deleted_records() {
     let payments = payments(&Store::in_memory()).await;

@@ -164,6 +164,7 @@ async fn failed_activation_is_rolled_back_and_repeated_for_the_next_message() {
     }
 }
 
+/// Guarantee: turn-rollback.
 #[tokio::test(start_paused = true)]
 async fn error_keeps_the_activation_and_panic_replaces_it_but_both_restore_the_state() {
     for store in stores() {

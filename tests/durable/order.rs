@@ -12,6 +12,7 @@ use crate::recorder::{HOUR, Options, Signal, When, committed, post, remind, sign
 use crate::script::Step::{Error, Gate, Note, Sleep};
 use crate::script::{KEY, Rig, SECOND};
 
+/// Guarantee: stored-message-order.
 #[tokio::test]
 async fn backlog_is_attempted_in_the_order_of_its_times() {
     const POSTS: u64 = 100;
@@ -35,6 +36,7 @@ async fn backlog_is_attempted_in_the_order_of_its_times() {
     }
 }
 
+/// Guarantee: stored-message-order.
 #[tokio::test(start_paused = true)]
 async fn slow_retries_do_not_starve_a_new_post() {
     let (_network, [rig]) = Rig::cluster().await;

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::fixtures::problem;
 
+/// Guarantee: overload-capacity.
 #[tokio::test(start_paused = true)]
 async fn overloaded_queue_answers_its_capacity_and_refuses_the_rest_early() {
     let site = Site::new(&[]).await;
@@ -44,6 +45,7 @@ async fn setting_disables_the_shedding() {
     }
 }
 
+/// Guarantee: no-needless-shedding.
 #[tokio::test(start_paused = true)]
 async fn burst_that_fits_its_timeouts_is_answered() {
     let site = Site::new(&[]).await;
@@ -53,6 +55,7 @@ async fn burst_that_fits_its_timeouts_is_answered() {
     }
 }
 
+/// Guarantee: no-needless-shedding.
 #[tokio::test(start_paused = true)]
 async fn single_stall_sheds_nothing() {
     let site = Site::new(&[]).await;
@@ -80,6 +83,7 @@ async fn single_stall_of_a_slow_handler_sheds_nothing() {
     }
 }
 
+/// Guarantee: no-needless-shedding.
 #[tokio::test(start_paused = true)]
 async fn patient_batch_is_spared_beside_impatient_callers() {
     let site = Site::new(&[]).await;

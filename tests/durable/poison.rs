@@ -29,6 +29,7 @@ const INNOCENT_KEYS: [&str; 4] = ["a", "b", "c", "d"];
 const STORE_VARIABLE: &str = "POISON_STORE";
 const CRASH_EXIT_CODE: i32 = 70;
 
+/// Guarantee: message-parking.
 #[tokio::test]
 async fn failing_message_is_rolled_back_retried_and_parked_while_others_proceed() {
     for backend in Backend::all() {
@@ -141,6 +142,7 @@ async fn message_that_crashes_cluster_members_is_parked_alone() {
     assert_innocent_reminders_are_committed(&network.node(0).unwrap()).await;
 }
 
+/// Guarantee: message-parking.
 #[tokio::test]
 async fn message_that_ends_its_process_is_parked_alone() {
     for backend in Backend::all() {

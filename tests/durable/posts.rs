@@ -77,6 +77,7 @@ async fn posts_arrive_once_and_in_order_without_hints_in_simulated_database() {
     post_while_both_entities_move(&stores, 1_000).await;
 }
 
+/// Guarantee: post-order.
 #[tokio::test]
 async fn posts_arrive_once_and_in_order_without_hints_in_real_stores() {
     for backend in Backend::all() {

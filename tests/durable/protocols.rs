@@ -88,6 +88,7 @@ impl StockActor for Shelf {
     }
 }
 
+/// Guarantee: protocol-rollback.
 #[tokio::test]
 async fn errors_refusals_and_panics_roll_back_and_the_state_is_stored() {
     for backend in Backend::all() {

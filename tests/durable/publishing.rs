@@ -8,6 +8,7 @@ use tellwire::prelude::*;
 use tellwire::testkit::{Network, SimulatedDatabase};
 use tokio::time::{sleep, timeout};
 
+/// Guarantee: publish-gaps.
 #[tokio::test(start_paused = true)]
 async fn entity_publishes_what_it_commits_and_a_task_publishes_at_once() {
     let network = Network::builder(1).seeds([0]).start().await.unwrap();

@@ -17,6 +17,7 @@ use crate::recorder::{
     host, post, remind, signals, stage,
 };
 
+/// Guarantee: reminder-cancellation.
 #[tokio::test]
 async fn cancelled_or_replaced_reminder_never_reaches_handler() {
     for backend in Backend::all() {
@@ -111,6 +112,7 @@ async fn forget_with_due_and_future_reminders(app: Deployment) {
     app.assert_rows("true", 1);
 }
 
+/// Guarantee: durable-reminders.
 #[tokio::test]
 async fn outage_coalesces_occurrences_and_keeps_due_times() {
     for backend in Backend::all() {

@@ -116,6 +116,7 @@ async fn ask(node: &Node, command: Command) -> Result<Average, String> {
     node.entity("rating", "ada").ask(&command, WAIT).await.map_err(|error| error.to_string())
 }
 
+/// Guarantee: decodable-state.
 #[tokio::test]
 async fn undecodable_state_fails_its_turn_and_keeps_the_last_state() {
     for backend in Backend::all() {

@@ -17,6 +17,7 @@ fn declaring(schedule: Option<(u64, u64)>) -> Options {
     Options { schedule, ..Options::default() }
 }
 
+/// Guarantee: schedule-once.
 #[tokio::test(start_paused = true)]
 async fn five_hosts_run_each_occurrence_once_through_rolling_updates() {
     const HOSTS: usize = 5;

@@ -16,6 +16,7 @@ use crate::script::{KEY, Rig, Trace, spin};
 
 const TIMEOUT: Duration = Duration::from_millis(200);
 
+/// Guarantee: turn-timeout.
 #[tokio::test]
 async fn timeout_ends_a_busy_handler_of_any_message() {
     let rig = Rig::new(single_node().await, &Trace::new());
@@ -56,6 +57,7 @@ async fn timeout_ends_a_busy_start_hook() {
     assert_eq!(rig.ask(&[Push(2)]).await.unwrap(), [2]);
 }
 
+/// Guarantee: turn-timeout.
 #[tokio::test]
 async fn timeout_ends_a_busy_stop_hook() {
     struct Stubborn;

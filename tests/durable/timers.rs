@@ -111,6 +111,7 @@ async fn cron_timer_does_not_repeat_an_occurrence_when_the_clock_steps_back() {
     assert!(matches!(seconds[..], [10..=13, 23]), "{seconds:?}");
 }
 
+/// Guarantee: reminder-cancellation.
 #[tokio::test(start_paused = true)]
 async fn due_timer_is_not_handled_after_it_is_cancelled_or_replaced() {
     for form in FORMS {
@@ -228,6 +229,7 @@ async fn timers_last_as_long_as_the_state() {
     }
 }
 
+/// Guarantee: timer-handoff.
 #[tokio::test(start_paused = true)]
 async fn timers_move_with_their_entity_and_keep_their_due_times() {
     for store in [None, Some(Store::in_memory())] {

@@ -255,6 +255,7 @@ enum Fault {
     Shutdown,
 }
 
+/// Guarantee: post-once.
 #[test]
 fn money_is_conserved_under_crashes_partitions_and_takeovers() {
     Seeds::from_environment(1).run("money_is_conserved", |seed| {

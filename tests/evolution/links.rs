@@ -174,6 +174,7 @@ fn assert_refused(result: Result<impl Debug, String>, path: &str) {
     assert!(detail.contains(path), "{detail}");
 }
 
+/// Guarantee: message-evolution.
 #[tokio::test(start_paused = true)]
 async fn moved_fields_and_variants_are_read_by_name() {
     assert_eq!(transfer(old::TABLE, moved::TABLE, OLD).await, Ok(MOVED));
@@ -191,12 +192,14 @@ async fn unknown_variant_and_oversized_number_are_refused() {
     assert_refused(transfer::<_, old::Order>(moved::TABLE, old::TABLE, large).await, "`cents`");
 }
 
+/// Guarantee: message-evolution.
 #[tokio::test(start_paused = true)]
 async fn added_and_aliased_fields_work_in_both_directions() {
     assert_eq!(transfer(old::TABLE, extended::TABLE, OLD).await, Ok(extended("")));
     assert_eq!(transfer(extended::TABLE, old::TABLE, extended("gift")).await, Ok(OLD));
 }
 
+/// Guarantee: message-evolution.
 #[tokio::test(start_paused = true)]
 async fn rename_without_alias_is_refused_in_both_directions() {
     assert_refused(transfer::<_, renamed::Order>(old::TABLE, renamed::TABLE, OLD).await, "`cents`");
@@ -358,6 +361,7 @@ async fn sink_receives_bytes_in_its_own_layout() {
     assert_eq!(orders.recv().await, Some(MOVED));
 }
 
+/// Guarantee: gateway-fields.
 #[tokio::test(start_paused = true)]
 async fn old_gateway_preserves_fields_of_messages_and_replies() {
     let (_network, nodes) = start(&[extended::TABLE, old::TABLE, extended::TABLE]).await;

@@ -29,6 +29,7 @@ use tellwire::testkit::{Faults, Simulation, World};
 use tellwire::{BoxError, Node, NodeBuilder, Store};
 use tokio::time::{Instant, sleep};
 
+/// Guarantee: kept-fields.
 #[test]
 fn deploys_in_any_order_lose_no_acknowledged_field() {
     let seeds = Seeds::from_environment(SEEDS).range();

@@ -13,6 +13,7 @@ fn unique_address(identity: &Unique) -> UniqueAddress {
     UniqueAddress::new(identity.address.parse().expect("an address"), Uid::new(identity.uid))
 }
 
+/// Guarantee: peer-identity.
 #[tokio::test]
 async fn uid_of_live_peer_is_refused_from_second_address() {
     let mut target = Target::start().await;
@@ -87,6 +88,7 @@ async fn dialled_node_with_uid_of_live_peer_is_refused() {
     assert_eq!(target.dead_letter().await.reason, Reason::HandshakeRefused);
 }
 
+/// Guarantee: peer-identity.
 #[tokio::test]
 async fn quarantine_blocks_incarnation_but_not_its_successor() {
     let mut target = Target::start().await;

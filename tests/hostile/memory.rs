@@ -10,6 +10,7 @@ use tellwire::event::Reason;
 use crate::raw::{self, RawLink, chooser};
 use crate::{NOTE, NOTES, Nest, Target, Texts, Units, note, payload};
 
+/// Guarantee: hostile-input.
 #[test]
 fn announced_frame_length_allocates_no_memory() {
     run_in_child_process("memory::lengths");
@@ -35,6 +36,7 @@ async fn lengths() {
     target.assert_serves_healthy_peer().await;
 }
 
+/// Guarantee: hostile-input.
 #[test]
 fn excessive_depth_and_length_are_undecodable() {
     run_in_child_process("memory::bombs");
@@ -70,6 +72,7 @@ async fn bombs() {
     assert!(peak_memory() < before + 16 * MIB, "{} MiB more", (peak_memory() - before) / MIB);
 }
 
+/// Guarantee: hostile-input.
 #[test]
 fn many_dictionary_ids_for_one_actor_use_little_memory() {
     run_in_child_process("memory::names");

@@ -90,6 +90,7 @@ async fn registry_list_over_limit_closes_link() {
     target.assert_serves_healthy_peer().await;
 }
 
+/// Guarantee: message-schemas.
 #[tokio::test]
 async fn messages_with_mismatched_schema_are_never_decoded() {
     let mut target = Target::start().await;

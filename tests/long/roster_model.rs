@@ -22,6 +22,7 @@ use stateright::{Checker, Model, Property};
 use tellwire::{Uid, UniqueAddress};
 use tellwire_proto::roster::{Mode, Roster, Seat, Terms};
 
+/// Guarantee: single-instance.
 #[test]
 fn replaced_activation_never_passes_its_gate() {
     // In the first roster, all nodes have seats. In the second, the third node is a newcomer.

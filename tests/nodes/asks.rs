@@ -28,6 +28,7 @@ async fn ask_receives_reply() {
     .await;
 }
 
+/// Guarantee: ask-outcome.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_asks_each_receive_their_own_reply() {
     on_each_transport(async |net| {
@@ -83,6 +84,7 @@ async fn local_ask_receives_reply() {
     .await;
 }
 
+/// Guarantee: ask-outcome.
 #[tokio::test]
 async fn ask_to_unreachable_peer_fails_at_deadline() {
     on_each_transport(async |net| {
@@ -379,6 +381,7 @@ async fn forwarded_ask_fails_immediately_with_reason_from_third_node() {
     .await;
 }
 
+/// Guarantee: ask-outcome.
 #[tokio::test]
 async fn ask_fails_immediately_when_peer_dies() {
     on_each_transport(async |net| {

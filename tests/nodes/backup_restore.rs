@@ -189,6 +189,7 @@ impl BillingNode {
     }
 }
 
+/// Guarantee: restored-follower.
 #[tokio::test]
 async fn restored_follower_receives_lost_records_again() {
     for mode in [OffsetMode::Transactional, OffsetMode::Deferred] {
@@ -270,6 +271,8 @@ async fn restored_follower_catches_up_across_journal_restarts() {
 }
 
 /// The journal's backup contains the records, but predates their parking.
+///
+/// Guarantee: parked-after-restore.
 #[tokio::test]
 async fn records_parked_after_journal_backup_are_redelivered() {
     for mode in [OffsetMode::Transactional, OffsetMode::Deferred] {

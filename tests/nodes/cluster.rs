@@ -97,6 +97,7 @@ async fn seedless_node_forms_cluster_when_used_as_seed(net: Net) {
     );
 }
 
+/// Guarantee: membership-agreement.
 async fn nodes_join_concurrently_in_any_order(net: Net) {
     let nodes = idle_nodes(&net, 5).await;
     let seeds = [nodes[0].address(), nodes[1].address()];
@@ -175,6 +176,7 @@ async fn incompatible_settings_are_refused_with_reason_on_both_sides(net: Net) {
     assert_eq!(ada.cluster().members().len(), 1);
 }
 
+/// Guarantee: crash-removal.
 async fn crashed_node_is_unreachable_then_downed_then_removed(net: Net) {
     let nodes = cluster(&net, 3).await;
     let [ada, bob, cleo] = <[Node; 3]>::try_from(nodes).unwrap();
@@ -262,6 +264,7 @@ async fn first_seed_rejoins_its_cluster_after_restart(net: Net) {
     assert_eq!((ada.cluster().state().cluster(), bob.cluster().state().cluster()), (id, id));
 }
 
+/// Guarantee: graceful-leave.
 async fn leaving_node_is_removed_without_downing(net: Net) {
     let nodes = cluster(&net, 3).await;
     let mut updates = nodes[0].cluster().subscribe();

@@ -331,6 +331,7 @@ async fn peer_is_redialled_after_node_gave_up() {
     .await;
 }
 
+/// Guarantee: no-silent-loss.
 #[tokio::test]
 async fn tells_to_unreachable_peer_are_bounded_and_accounted_for() {
     on_each_transport(async |net| {

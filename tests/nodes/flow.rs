@@ -85,6 +85,7 @@ fn small_limits(capacity: usize, max_held: usize) -> Settings {
     settings
 }
 
+/// Guarantee: backpressure.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_actor_receives_all_messages_of_fast_sender_in_order() {
     on_each_transport(async |net| {
@@ -115,6 +116,7 @@ async fn slow_local_actor_applies_backpressure() {
     assert_eq!(ada.stats().dead_letters_total(), 0);
 }
 
+/// Guarantee: backpressure.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn target_without_credit_does_not_block_others_on_same_link() {
     on_each_transport(async |net| {

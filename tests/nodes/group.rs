@@ -51,6 +51,7 @@ async fn immediate_actor_restart_is_reported_as_left_and_joined() {
     assert_eq!(next().await, GroupChange::Joined(path));
 }
 
+/// Guarantee: group-view.
 #[tokio::test]
 async fn all_nodes_see_group_members_until_they_leave_or_stop() {
     let mut nodes = cluster(3).await;

@@ -66,6 +66,7 @@ async fn journal_supports_composite_messages() {
     .await;
 }
 
+/// Guarantee: record-delivery.
 #[tokio::test]
 async fn remote_follower_receives_each_record_once_in_order() {
     on_each_store(async |store| {
@@ -123,6 +124,7 @@ async fn slow_follower_confirms_progress_within_batch() {
     .await;
 }
 
+/// Guarantee: record-parking.
 #[tokio::test]
 async fn failing_record_is_retried_then_parked() {
     on_each_store(async |store| {
@@ -234,6 +236,9 @@ impl LedgerFixture {
     }
 }
 
+/// Guarantee: record-delivery.
+///
+/// Guarantee: record-effect-once.
 #[tokio::test]
 async fn transaction_is_not_repeated_after_both_nodes_crash() {
     for positions in [false, true] {

@@ -83,6 +83,7 @@ async fn tell_from_mailbox_during_link_read_wakes_writer() {
     .await;
 }
 
+/// Guarantee: order-across-links.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_of_all_sizes_reach_each_actor_in_order() {
     on_each_transport(async |net| {
@@ -162,6 +163,7 @@ async fn message_and_reply_of_max_size_arrive_intact() {
     .await;
 }
 
+/// Guarantee: large-messages.
 #[tokio::test]
 async fn small_tell_to_other_actor_overtakes_large_message() {
     on_each_transport(async |net| {
@@ -274,6 +276,7 @@ async fn undeliverable_large_message_is_single_dead_letter() {
     .await;
 }
 
+/// Guarantee: order-across-links.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn link_break_in_large_message_causes_no_duplicate_or_silent_loss() {
     on_each_transport(async |net| {

@@ -18,6 +18,7 @@ use tellwire::transport::{InProcessNetwork, Link, Listener, Privacy, Transport, 
 use tellwire::{Node, Settings};
 use tokio::runtime::{Handle, Runtime};
 
+/// Guarantee: peer-restart.
 #[tokio::test]
 async fn messaging_resumes_after_peer_restarts_on_same_port() {
     on_each_transport(async |net| {
@@ -51,6 +52,7 @@ async fn messaging_resumes_after_peer_restarts_on_same_port() {
     .await;
 }
 
+/// Guarantee: no-silent-loss.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_tell_during_restart_is_received_or_dead_letter() {
     on_each_transport(async |net| {
@@ -104,6 +106,7 @@ async fn count_letters(letters: &mut DeadLetterStream) -> u64 {
     count
 }
 
+/// Guarantee: shutdown-flush.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shutdown_flushes_100_000_queued_tells() {
     on_each_transport(async |net| {
@@ -235,6 +238,7 @@ async fn simultaneous_shutdowns_both_finish_in_time() {
     .await;
 }
 
+/// Guarantee: shutdown-flush.
 #[test]
 fn shutdown_releases_tasks_and_port() {
     assert_no_leaks(async |node: Node| {

@@ -12,6 +12,7 @@ use tellwire::transport::InProcessNetwork;
 use tellwire::{Node, RemoteRef};
 use tokio::sync::Barrier;
 
+/// Guarantee: tell-order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn million_tells_from_eight_senders_arrive_once_in_order() {
     let (ada, bob) = Net::Tcp.pair().await;
@@ -48,6 +49,7 @@ async fn tell_many(node: Node, path: tellwire::ActorPath, from: usize) {
     }
 }
 
+/// Guarantee: tell-order.
 #[tokio::test]
 async fn tells_sent_before_handshake_arrive_first_in_order() {
     on_each_transport(async |net| {
@@ -70,6 +72,7 @@ async fn tells_sent_before_handshake_arrive_first_in_order() {
     .await;
 }
 
+/// Guarantee: single-connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tasks_racing_for_the_first_tell_dial_once() {
     on_each_transport(async |net| {
@@ -124,6 +127,7 @@ async fn both_directions_share_one_link() {
     .await;
 }
 
+/// Guarantee: single-connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn simultaneous_dial_loses_and_reorders_nothing() {
     on_each_transport(async |net| {

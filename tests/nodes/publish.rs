@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::common::{LONG, collector};
 
+/// Guarantee: publish-cost.
 #[tokio::test(start_paused = true)]
 async fn each_subscriber_and_actor_gets_each_message_for_one_copy_on_the_link() {
     let site = Site::default();
@@ -59,6 +60,7 @@ async fn broadcasts_that_fill_the_outbox_exclude_different_members() {
     assert!(told.iter().all(|count| count.load(Ordering::Relaxed) > 0));
 }
 
+/// Guarantee: publish-cost.
 #[tokio::test(start_paused = true)]
 async fn stalled_subscriber_gets_a_gap_and_the_newest_messages_and_delays_nobody() {
     let site = Site::default();
@@ -109,6 +111,7 @@ async fn burst_beyond_the_feed_ends_with_a_gap() {
     assert_eq!(items.iter().position(|item| *item == Published::Gap), Some(items.len() - 1));
 }
 
+/// Guarantee: publish-gaps.
 #[tokio::test(start_paused = true)]
 async fn last_message_before_a_broken_link_is_reported_as_a_gap() {
     let network = Network::builder(2).seeds([0]).latency(SECOND / 100).start().await.unwrap();

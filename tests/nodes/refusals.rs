@@ -8,6 +8,7 @@ use tellwire::node::{Delivery, Mailbox, Refused};
 
 use crate::common::{LONG, Text, association, next_dead_letter, on_each_transport, until};
 
+/// Guarantee: refusal-reports.
 #[tokio::test]
 async fn sender_sees_refused_message_with_reason() {
     on_each_transport(async |net| {

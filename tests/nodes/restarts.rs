@@ -57,6 +57,7 @@ impl TryActor<u64> for Clumsy {
     }
 }
 
+/// Guarantee: restart-scope.
 #[tokio::test(start_paused = true)]
 async fn panic_loses_one_tell_and_changes_neither_groups_nor_watches() {
     let (ada, bob) = pair().await;
@@ -82,6 +83,7 @@ async fn panic_loses_one_tell_and_changes_neither_groups_nor_watches() {
     assert_eq!((ada.stats().dead_letters_total(), ada.stats().actor_restarts), (1, 1));
 }
 
+/// Guarantee: restart-limit.
 #[tokio::test(start_paused = true)]
 async fn consecutive_failures_are_delayed_until_a_message_is_handled() {
     let (ada, _) = pair().await;
@@ -100,6 +102,7 @@ async fn consecutive_failures_are_delayed_until_a_message_is_handled() {
     assert!(problems.iter().any(|problem| problem.code == Code::ActorRestarting));
 }
 
+/// Guarantee: restart-limit.
 #[tokio::test(start_paused = true)]
 async fn failing_start_is_retried_slowly_and_keeps_the_queue() {
     let (ada, _) = pair().await;
@@ -183,6 +186,7 @@ async fn journal_repeats_its_record_after_a_restart_and_keeps_the_order() {
     assert_eq!(seen.take(5).await, [1, 2, 3, 4, 5]);
 }
 
+/// Guarantee: restart-limit.
 #[tokio::test(start_paused = true)]
 async fn actor_stops_at_its_limit() {
     for (limit, failure) in [(0, PANIC), (2, PANIC), (2, ERROR)] {
@@ -245,6 +249,7 @@ async fn unregistered_actor_stops_retrying_its_start() {
     within("the stop", actor.stopped()).await;
 }
 
+/// Guarantee: singleton-panic.
 #[tokio::test(start_paused = true)]
 async fn singleton_gets_a_new_run_instead_of_a_restart() {
     let (ada, _) = pair().await;

@@ -54,6 +54,7 @@ fn spawn_worker(node: &Node, permits: &Arc<Semaphore>) -> Collected<Note> {
     seen
 }
 
+/// Guarantee: shutdown-drain.
 #[tokio::test]
 async fn shutdown_drains_mailboxes_and_refuses_new_messages() {
     on_each_transport(async |net| {
@@ -92,6 +93,7 @@ async fn shutdown_drains_mailboxes_and_refuses_new_messages() {
     .await;
 }
 
+/// Guarantee: shutdown-drain.
 #[tokio::test]
 async fn messages_left_by_stuck_actor_are_reported_to_senders() {
     on_each_transport(async |net| {

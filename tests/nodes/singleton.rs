@@ -141,6 +141,7 @@ impl Fleet {
     }
 }
 
+/// Guarantee: rosterless-singleton.
 #[tokio::test]
 async fn singleton_runs_on_oldest_member_and_hands_over_without_loss() {
     let (mut fleet, mut inbox) = Fleet::start(4).await;

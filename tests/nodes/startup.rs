@@ -10,6 +10,7 @@ use crate::common::{
 use tellwire::membership::machine::Phase;
 use tellwire::node::{Context, RegisterError, StartError};
 
+/// Guarantee: startup-delivery.
 #[tokio::test]
 async fn messages_sent_during_restart_reach_actors_from_builder() {
     on_each_transport(async |net| {
@@ -38,6 +39,7 @@ async fn messages_sent_during_restart_reach_actors_from_builder() {
     .await;
 }
 
+/// Guarantee: startup-delivery.
 #[tokio::test]
 async fn closed_node_neither_accepts_peers_nor_joins_until_opened() {
     on_each_transport(async |net| {

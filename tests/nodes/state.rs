@@ -31,6 +31,7 @@ async fn wait_for_value(state: &State<u64>, key: &str, value: Option<u64>) {
     until("a write to arrive", || state.get(key).unwrap() == value).await;
 }
 
+/// Guarantee: state-replication.
 #[tokio::test]
 async fn writes_and_removals_replicate_to_all_members() {
     let nodes = cluster(4).await;
@@ -99,6 +100,7 @@ async fn write_reports_members_that_acknowledged_it() {
     assert_eq!(written.reached(Members::All, LONG).await.unwrap().members.len(), 2);
 }
 
+/// Guarantee: state-replication.
 #[tokio::test]
 async fn new_member_receives_large_state_and_contributes_its_entries() {
     let nodes = cluster(2).await;

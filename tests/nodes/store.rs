@@ -67,6 +67,8 @@ async fn numbers(node: &Node, store: &Store) -> Vec<u64> {
 
 /// There is a golden file for every format version, compressed because most of the file is empty.
 /// The files of formats 3 and later are tested in `tests/durable`.
+///
+/// Guarantee: store-formats.
 #[tokio::test]
 async fn stores_of_all_formats_can_be_opened() {
     let folder = tempfile::tempdir().unwrap();
@@ -129,6 +131,7 @@ async fn records_parked_by_earlier_versions_are_found() {
     assert_eq!(parked[0].follower, "group readers");
 }
 
+/// Guarantee: store-formats.
 #[tokio::test]
 async fn damaged_and_newer_files_are_refused_unmodified() {
     let folder = tempfile::tempdir().unwrap();

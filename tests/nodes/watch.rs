@@ -95,6 +95,7 @@ async fn wait_for_watches(watcher: &Node, watched: &Node) {
     );
 }
 
+/// Guarantee: watch-once.
 #[tokio::test]
 async fn terminated_arrives_once_after_last_message() {
     on_each_transport(async |net| {
@@ -155,6 +156,7 @@ async fn task_can_await_local_or_remote_termination() {
     .await;
 }
 
+/// Guarantee: watch-survival.
 #[tokio::test]
 async fn termination_is_reported_although_path_was_reused() {
     let net = Net::Tcp;
@@ -176,6 +178,7 @@ async fn termination_is_reported_although_path_was_reused() {
     assert_eq!(inbox.try_next(), None);
 }
 
+/// Guarantee: watch-survival.
 #[tokio::test]
 async fn watches_survive_broken_links() {
     let net = Net::Tcp;

@@ -152,6 +152,7 @@ async fn each_tell_counts_once_whatever_the_wrapper_returns() {
     assert_eq!((stats.delivered, stats.dead_letters_total()), (2, 3));
 }
 
+/// Guarantee: wrapped-sinks.
 #[tokio::test]
 async fn access_rule_checks_the_real_peer() {
     let (ada, bob) = pair(|directory, tell| {
@@ -171,6 +172,7 @@ async fn access_rule_checks_the_real_peer() {
     assert_eq!(local.ask(&Double(4), LONG).await, Ok(Doubled(8)));
 }
 
+/// Guarantee: wrapped-sinks.
 #[tokio::test(start_paused = true)]
 async fn changed_tells_keep_their_order_under_backpressure() {
     const COUNT: u64 = 20_000;

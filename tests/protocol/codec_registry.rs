@@ -121,6 +121,7 @@ proptest! {
         assert_eq!(decoded, zoo);
     }
 
+    /// Guarantee: hostile-input.
     #[test]
     fn any_bytes_are_decoded_or_refused(bytes in collection::vec(any::<u8>(), 0..200)) {
         if let Ok(zoo) = <Bincode as Codec<Zoo>>::decode(&bytes) {
@@ -213,6 +214,7 @@ impl<'de> Visitor<'de> for Probe {
     }
 }
 
+/// Guarantee: hostile-input.
 #[test]
 fn nested_claimed_lengths_preallocate_bounded_memory() {
     let bytes: Vec<u8> = [0xfc, 0xff, 0xff, 0xff, 0x7f].repeat(100);

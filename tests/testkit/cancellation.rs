@@ -67,6 +67,7 @@ async fn abandon_asks(slow: &RemoteRef, count: u64) {
     assert_eq!(ask(count).await, Ok(count));
 }
 
+/// Guarantee: ask-cancellation.
 #[tokio::test(start_paused = true)]
 async fn dropped_asks_are_skipped_in_the_mailbox_and_in_the_senders_queue() {
     // Most of 2,000 asks wait for credit on the sending node.
@@ -92,6 +93,7 @@ async fn asks_still_run_at_a_peer_that_skips_the_cancel_frame() {
     assert_eq!(started.len(), 6);
 }
 
+/// Guarantee: ask-cancellation.
 #[tokio::test(start_paused = true)]
 async fn running_handler_learns_of_a_drop_even_through_a_forwarder() {
     let network = start(3).await;

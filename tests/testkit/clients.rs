@@ -72,6 +72,7 @@ async fn answering(group: &Group) -> Vec<u64> {
     numbers.into_iter().collect()
 }
 
+/// Guarantee: client-view.
 #[tokio::test(start_paused = true)]
 async fn client_uses_groups_and_follows_changes_without_joining() {
     let cluster = Cluster::start(3).await;
@@ -93,6 +94,7 @@ async fn client_uses_groups_and_follows_changes_without_joining() {
     assert!(client.shutdown(WAIT).await.is_clean());
 }
 
+/// Guarantee: client-view.
 #[tokio::test(start_paused = true)]
 async fn client_survives_its_only_seed_and_uses_the_restarted_member() {
     let mut cluster = Cluster::start(3).await;
@@ -177,6 +179,7 @@ async fn only_from_still_refuses_a_client() {
     assert_eq!(refused, Err(AskError::Failed(Reason::NotAccepted).into()));
 }
 
+/// Guarantee: client-view.
 #[tokio::test(start_paused = true)]
 async fn client_follows_a_singleton_through_a_crash() {
     let mut cluster = Cluster::start(3).await;

@@ -22,6 +22,7 @@ struct Fault {
     is_corrected: bool,
 }
 
+/// Guarantee: removal-despite-skew.
 #[tokio::test(start_paused = true)]
 async fn removals_reach_all_nodes_despite_clock_skew() {
     run_with_fault(Fault { step: step_ahead, skewed: &[0], is_corrected: false }).await;

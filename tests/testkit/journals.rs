@@ -52,6 +52,7 @@ async fn follower_reports_silent_node_before_link_times_out() {
     assert_eq!(follower.last_error(), None);
 }
 
+/// Guarantee: record-parking.
 #[tokio::test(start_paused = true)]
 async fn only_record_that_crashes_its_consumer_is_parked() {
     assert_only_fatal_record_is_parked(Consumer::Actor).await;

@@ -67,6 +67,7 @@ async fn until(description: &str, condition: impl Fn() -> bool) -> Duration {
     started_at.elapsed()
 }
 
+/// Guarantee: even-split.
 #[tokio::test(start_paused = true)]
 async fn exactly_one_half_survives_even_split() {
     for seed in 0..10 {
@@ -172,6 +173,7 @@ async fn leased_singleton_moves_when_lease_cannot_be_renewed() {
     until("the singleton to return to the oldest member", || runs(first) > next).await;
 }
 
+/// Guarantee: leased-singleton.
 #[tokio::test(start_paused = true)]
 async fn clusters_sharing_lease_backend_run_one_leased_singleton() {
     let leases = Leases::new();
@@ -207,6 +209,7 @@ async fn clusters_sharing_lease_backend_run_one_leased_singleton() {
         .await;
 }
 
+/// Guarantee: even-split.
 #[tokio::test(start_paused = true)]
 async fn only_one_of_two_partitioned_first_seeds_forms_a_cluster() {
     for seed in 0..5 {

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::diagnostics::{assert_mentions, expect_one, explained, has};
 
+/// Guarantee: rebalance-delay.
 #[tokio::test(start_paused = true)]
 async fn restless_host_is_named_and_stable_hosts_are_balanced() {
     let builder = Network::builder(12).seeds([0]).trace_lines(0).invariants(Vec::new());

@@ -76,6 +76,7 @@ fn queued_bytes(node: &Node) -> usize {
     node.associations().iter().map(|peer| peer.queued_bytes).sum()
 }
 
+/// Guarantee: reply-bursts.
 #[tokio::test(start_paused = true)]
 async fn every_reply_of_a_burst_arrives() {
     let network = start(2, |_| {}).await;
@@ -102,6 +103,7 @@ async fn every_reply_of_a_burst_arrives() {
     }
 }
 
+/// Guarantee: reply-bursts.
 #[tokio::test(start_paused = true)]
 async fn stalled_peer_delays_only_its_own_messages_and_they_stay_in_order() {
     let network = start(3, |_| {}).await;
@@ -250,6 +252,7 @@ async fn replies_of_started_asks_are_bounded_for_each_peer_and_for_the_node() {
     assert_eq!(failures(ask_many(&actor(&network, 8, "/user/docs"), 20, SMALL)).await, []);
 }
 
+/// Guarantee: expired-asks.
 #[tokio::test(start_paused = true)]
 async fn expired_asks_are_skipped_and_counted() {
     for from in [0, 1] {

@@ -18,16 +18,19 @@ use tellwire::testkit::network::NetworkBuilder;
 use tellwire::testkit::{Leases, Network};
 use tokio::time::{Instant, sleep};
 
+/// Guarantee: seed-restart.
 #[tokio::test(start_paused = true)]
 async fn restarted_seeds_cause_no_overlap_with_members_files() {
     check_random_restarts(Guard::MembersFiles).await;
 }
 
+/// Guarantee: seed-restart.
 #[tokio::test(start_paused = true)]
 async fn restarted_seeds_cause_no_overlap_on_one_machine() {
     check_random_restarts(Guard::OneMachine).await;
 }
 
+/// Guarantee: seed-restart.
 #[tokio::test(start_paused = true)]
 async fn restarted_seeds_cause_no_overlap_with_backend() {
     check_random_restarts(Guard::Backend).await;

@@ -74,6 +74,7 @@ fn register_singleton(node: &Node, checker: &Arc<InstanceChecker>) -> Singleton 
 /// A message that takes one second to handle.
 pub(crate) const SLOW: u32 = u32::MAX;
 
+/// Guarantee: rosterless-singleton.
 #[tokio::test(start_paused = true)]
 async fn only_surviving_side_runs_singleton_when_partition_splits_further() {
     for (seed, delay) in [(1, 0), (2, 1_000), (3, 4_000), (4, 6_000), (5, 8_000)] {

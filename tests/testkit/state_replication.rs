@@ -178,6 +178,7 @@ fn removal_takes_effect_despite_brief_clock_skew() {
     });
 }
 
+/// Guarantee: state-removal.
 #[test]
 fn returning_member_resurrects_no_key_despite_clock_skew() {
     for_each_clock_fault(|step, skewed, removed| {

@@ -67,6 +67,7 @@ async fn fill<T: RemoteMessage>(sender: &mut StreamSender<T>, item: &T) -> usize
     sent
 }
 
+/// Guarantee: stream-order.
 #[tokio::test(start_paused = true)]
 async fn items_arrive_once_and_in_order_across_broken_links() {
     let network = start(2).await;
@@ -173,6 +174,7 @@ async fn consumer_that_is_behind_restores_a_broken_link() {
     }
 }
 
+/// Guarantee: stream-order.
 #[tokio::test(start_paused = true)]
 async fn end_without_finish_is_an_error_after_the_items() {
     let network = start(2).await;
@@ -192,6 +194,7 @@ async fn end_without_finish_is_an_error_after_the_items() {
     }
 }
 
+/// Guarantee: stream-order.
 #[tokio::test(start_paused = true)]
 async fn lost_producer_ends_the_stream_with_an_error() {
     for fault in ["crash", "restart", "partition"] {

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use self::simulation::Simulation;
 
+/// Guarantee: rosterless-entity.
 #[test]
 fn no_shard_is_open_twice_and_placement_converges() {
     let (seeds, time_limit) = seeds();

@@ -10,6 +10,8 @@ use super::{ALL, Host, KEY, Step, Steps, notebooks, put, rows};
 use crate::fixtures::{Backend, WAIT, eventually, single_node};
 
 /// The revision alone must refuse the former owner, as after a failover that has lost an epoch.
+///
+/// Guarantee: collection-fencing.
 #[tokio::test]
 async fn former_owner_neither_writes_nor_reads_newer_rows() {
     let Some(backend) = Backend::database() else { return };
@@ -46,6 +48,7 @@ async fn entity_continues_after_its_revision_is_set_to_any_value() {
     }
 }
 
+/// Guarantee: collection-fencing.
 #[tokio::test]
 async fn failed_read_parks_no_post_and_stores_no_reply() {
     let Some(backend) = Backend::database() else { return };

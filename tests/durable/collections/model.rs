@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use super::{ALL, Host, NAMES, Span, Step, notebooks, put};
 use crate::fixtures::{Backend, WAIT, single_node};
 
+/// Guarantee: atomic-collections.
 #[tokio::test]
 async fn random_turns_match_a_map() {
     for (seed, groups_commits) in [(1, true), (2, false)] {

@@ -127,6 +127,7 @@ async fn entity_states_survive_handoff_and_cluster_restart() {
     assert_eq!(add_to_all(&third).await, [4; 40]);
 }
 
+/// Guarantee: durable-state.
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_state_survives_host_crash() {
     let Some(url) = database() else { return };
@@ -139,6 +140,7 @@ async fn acknowledged_state_survives_host_crash() {
     assert_eq!(entity.repeat_lost_asks().ask::<u64, u64>(&1, TIMEOUT).await, Ok(51));
 }
 
+/// Guarantee: state-fencing.
 #[tokio::test(flavor = "multi_thread")]
 async fn paused_host_overwrites_no_state_and_handles_no_more_messages() {
     let Some(url) = database() else { return };

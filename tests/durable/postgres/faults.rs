@@ -68,6 +68,7 @@ async fn crash_of_the_test_server_ends_every_session() {
     assert!(busy.await.unwrap().is_err());
 }
 
+/// Guarantee: gapless-records.
 #[tokio::test]
 async fn append_with_lost_response_commits_once_and_returns_number() {
     let Some(server) = server() else { return };
@@ -282,6 +283,7 @@ async fn contended_lease_has_one_holder_and_increasing_tokens() {
     }
 }
 
+/// Guarantee: durable-postgres.
 #[tokio::test]
 async fn acknowledged_writes_survive_server_crashes() {
     let Some(server) = Postgres::start().unwrap() else { return };

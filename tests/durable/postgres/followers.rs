@@ -58,6 +58,7 @@ async fn ledger(url: &str, port: u16, sender: &mpsc::UnboundedSender<Committed>)
     node
 }
 
+/// Guarantee: postgres-effect-once.
 #[tokio::test]
 async fn effects_happen_once_per_node_despite_repeated_crashes() {
     let Some(url) = database() else { return };
@@ -104,6 +105,8 @@ async fn effects_happen_once_per_node_despite_repeated_crashes() {
 }
 
 /// Set `TELLWIRE_ROUNDS=100` to kill the server 100 times.
+///
+/// Guarantee: postgres-effect-once.
 #[tokio::test(flavor = "multi_thread")]
 async fn repeated_server_crashes_lose_no_record_and_duplicate_no_effect() {
     let Some(server) = Postgres::start_with(&["fsync=on"]).unwrap() else { return };
@@ -324,6 +327,7 @@ async fn follower_removed_during_its_registration_stays_removed() {
     assert_eq!(run("SELECT count(*) FROM tellwire.confirmed"), "0");
 }
 
+/// Guarantee: follower-takeover.
 #[tokio::test]
 async fn standby_takes_over_follower_when_active_node_dies() {
     let Some(url) = database() else { return };

@@ -100,6 +100,7 @@ fn abandoned_read_does_not_delay_the_end_of_the_runtime() {
     assert!(dropped_at.elapsed() < Duration::from_secs(20));
 }
 
+/// Guarantee: gapless-records.
 #[tokio::test]
 async fn concurrent_appends_on_two_nodes_are_gapless_and_in_commit_order() {
     let Some(url) = database() else { return };

@@ -16,6 +16,7 @@ use super::bank::{Bank, LATENCY, Options, SECOND, Site};
 use crate::fixtures::{Backend, WAIT, eventually, single_node};
 
 on_stores!(crash_around_the_commit_increments_once: simulated, postgres);
+/// Guarantee: ask-once.
 async fn crash_around_the_commit_increments_once(site: Site) {
     let mut bank = Bank::cluster(site, Options::default()).await;
     bank.site.sql(
@@ -50,6 +51,7 @@ async fn crash_around_the_commit_increments_once(site: Site) {
 }
 
 on_stores!(concurrent_duplicates_run_one_turn: simulated, file, postgres);
+/// Guarantee: ask-once.
 async fn concurrent_duplicates_run_one_turn(site: Site) {
     let bank = Bank::cluster(site, Options::default()).await;
     let mut nodes = bank.network.nodes();
@@ -161,6 +163,7 @@ async fn failure_after_a_lost_attempt_is_unknown() {
 }
 
 on_stores!(refusal_is_typed_final_and_rolled_back: simulated, file, postgres);
+/// Guarantee: final-refusal.
 async fn refusal_is_typed_final_and_rolled_back(site: Site) {
     let bank = Bank::single(site, Options::default()).await;
     let before = bank.run("ada", &[Add(5)]).await;

@@ -76,6 +76,7 @@ async fn client_edits_only_an_editable_kind(site: Site) {
 }
 
 on_stores!(updates_of_a_busy_entity_succeed_and_lose_no_turn: simulated, file, postgres);
+/// Guarantee: safe-edits.
 async fn updates_of_a_busy_entity_succeed_and_lose_no_turn(site: Site) {
     const MILLION: i64 = 1_000_000;
     let bank = Bank::widest(site, Options::default()).await;
@@ -174,6 +175,7 @@ async fn owner_accepts_edits_only_from_hosts() {
 }
 
 on_stores!(purge_leaves_no_trace: simulated, file, postgres);
+/// Guarantee: safe-edits.
 async fn purge_leaves_no_trace(site: Site) {
     const KEY: &str = "erased-customer";
     let mut bank = Bank::single(site, Options { max_attempts: 1, ..indexed() }).await;

@@ -33,6 +33,7 @@ async fn assert_erased(bank: &Bank, tasks: &[TaskId]) {
 }
 
 on_stores!(running_work_does_not_revive_an_erased_entity: simulated, file, postgres);
+/// Guarantee: final-erasure.
 async fn running_work_does_not_revive_an_erased_entity(site: Site) {
     let bank = Bank::widest(site, Options::default()).await;
     let steps = [
@@ -86,6 +87,7 @@ async fn waiting_work_is_found_among_many_messages(site: Site) {
     assert!(bank.probe.runs().is_empty());
 }
 
+/// Guarantee: final-erasure.
 #[tokio::test(start_paused = true)]
 async fn erasure_that_races_with_outcomes_leaves_nothing() {
     let bank = Bank::cluster(Site::simulated(), Options::default()).await;

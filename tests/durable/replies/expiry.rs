@@ -66,6 +66,7 @@ async fn reply_that_was_stored_while_the_clock_was_behind_outlives_the_correctio
     assert_eq!(pay(&bank, "id").await, 1);
 }
 
+/// Guarantee: receipt-expiry.
 #[tokio::test(start_paused = true)]
 async fn host_that_starts_after_a_step_ignores_it_too() {
     let mut bank = bank_in_file().await;
@@ -82,6 +83,7 @@ async fn host_that_starts_after_a_step_ignores_it_too() {
     assert_eq!(pay(&bank, "id").await, 2);
 }
 
+/// Guarantee: receipt-expiry.
 #[tokio::test]
 async fn common_step_of_hosts_and_database_deletes_no_reply() {
     let Some(backend) = Backend::database() else { return };

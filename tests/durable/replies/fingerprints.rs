@@ -28,6 +28,7 @@ async fn add(node: &Node, id: &str, amount: i64) -> Result<i64, AskOnceError> {
 }
 
 on_stores!(reused_id_with_another_fingerprint_is_refused: simulated, file, postgres);
+/// Guarantee: ask-fingerprints.
 async fn reused_id_with_another_fingerprint_is_refused(site: Site) {
     let mut bank = Bank::widest(site, Options::default()).await;
     assert_eq!(add(&bank.node(), "id", 5).await, Ok(5));
@@ -42,6 +43,7 @@ async fn reused_id_with_another_fingerprint_is_refused(site: Site) {
 }
 
 on_stores!(concurrent_calls_with_one_id_commit_one_fingerprint: simulated, file, postgres);
+/// Guarantee: ask-fingerprints.
 async fn concurrent_calls_with_one_id_commit_one_fingerprint(site: Site) {
     let bank = Bank::widest(site, Options::default()).await;
     let mut calls = JoinSet::new();

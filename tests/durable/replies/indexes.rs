@@ -129,6 +129,7 @@ async fn long_bounds_compare_exactly_and_an_oversized_query_needs_no_host() {
 }
 
 on_stores!(indexes_equal_a_recomputation_after_faults: simulated, postgres);
+/// Guarantee: complete-index.
 async fn indexes_equal_a_recomputation_after_faults(site: Site) {
     let mut bank = Bank::cluster(site, indexed()).await;
     for seed in 0..2 {
@@ -170,6 +171,7 @@ async fn shared_commit_stores_the_last_values(site: Site) {
 }
 
 on_stores!(rollout_and_rollback_never_give_partial_results: simulated, postgres);
+/// Guarantee: complete-index.
 async fn rollout_and_rollback_never_give_partial_results(site: Site) {
     let mut bank = Bank::cluster(site, Options::default()).await;
     let client = client(&bank, &bank.node()).await;
@@ -256,6 +258,7 @@ async fn undecodable_state_blocks_the_index_until_it_is_replaced(site: Site) {
 }
 
 on_stores!(sql_edits_reach_the_index: postgres);
+/// Guarantee: complete-index.
 async fn sql_edits_reach_the_index(site: Site) {
     let bank = Bank::single(site, indexed()).await;
     for (balance, key) in (1..).zip(["ada", "bob", "eve"]) {

@@ -50,6 +50,7 @@ impl Library {
     }
 }
 
+/// Guarantee: oversized-state.
 #[tokio::test(start_paused = true)]
 async fn oversized_state_fails_only_its_entry_and_paging_continues() {
     let library = Library::start().await;

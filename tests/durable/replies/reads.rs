@@ -35,6 +35,7 @@ async fn read_answers_during_a_long_turn(site: Site) {
 }
 
 on_stores!(observers_follow_commits_across_crashes_and_moves: simulated, postgres);
+/// Guarantee: observer-order.
 async fn observers_follow_commits_across_crashes_and_moves(site: Site) {
     let mut bank = Bank::cluster(site, Options::default()).await;
     for round in 1..=3 {

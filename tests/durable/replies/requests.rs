@@ -59,6 +59,7 @@ async fn discarding_a_parked_request_posts_gave_up(site: Site) {
 }
 
 on_stores!(transfers_in_both_directions_conserve_money: simulated, postgres);
+/// Guarantee: single-outcome.
 async fn transfers_in_both_directions_conserve_money(site: Site) {
     const KEYS: [&str; 4] = ["ada", "bob", "cy", "eve"];
     let mut bank = Bank::cluster(site, Options::default()).await;

@@ -67,6 +67,7 @@ async fn task_keeps_its_token_until_repeated_crashes_end_it(site: Site) {
 }
 
 on_stores!(errors_panics_and_timeouts_give_up_once: simulated, file, postgres);
+/// Guarantee: single-outcome.
 async fn errors_panics_and_timeouts_give_up_once(site: Site) {
     let bank = Bank::single(site, Options { turn_timeout: SECOND / 5, ..Options::default() }).await;
     let ledger = bank.run("ada", &[Fail, Panic, Gate].map(|end| Start(vec![Note, end]))).await;
@@ -101,6 +102,7 @@ async fn ten_graceful_restarts_use_no_attempt(site: Site) {
 }
 
 on_stores!(cancellation_ends_a_task_in_any_phase: simulated, file, postgres);
+/// Guarantee: no-late-attempt.
 async fn cancellation_ends_a_task_in_any_phase(site: Site) {
     let bank =
         Bank::single(site, Options { retry_delay: 3_600 * SECOND, ..Options::default() }).await;
@@ -124,6 +126,7 @@ async fn cancellation_ends_a_task_in_any_phase(site: Site) {
 }
 
 on_stores!(cancellation_survives_crashes_and_moves: simulated, postgres);
+/// Guarantee: no-late-attempt.
 async fn cancellation_survives_crashes_and_moves(site: Site) {
     let mut bank = Bank::cluster(site, Options::default()).await;
     for fault in ["crash", "restart"] {

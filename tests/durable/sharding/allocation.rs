@@ -42,6 +42,7 @@ async fn hosts_that_start_together_have_even_shares_within_two_seconds() {
     assert_eq!(counts, [21, 21, 22]);
 }
 
+/// Guarantee: state-handoff.
 #[tokio::test(start_paused = true)]
 async fn joining_node_gets_its_share_without_losing_state() {
     for active in [0, 6_400] {

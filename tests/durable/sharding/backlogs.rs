@@ -55,6 +55,7 @@ fn refused_count(sender: &Node) -> u64 {
     sender.stats().refused_by_peers.iter().map(|(_, count)| count).sum()
 }
 
+/// Guarantee: queue-handoff.
 #[tokio::test(start_paused = true)]
 async fn shutdown_moves_a_backlog_in_order_and_with_its_sender() {
     for storage in Storage::all() {
@@ -85,6 +86,7 @@ async fn shutdown_moves_a_backlog_in_order_and_with_its_sender() {
     }
 }
 
+/// Guarantee: queue-handoff.
 #[tokio::test(start_paused = true)]
 async fn join_moves_backlogs_that_outlast_the_handoff_timeout() {
     const TELLS: u64 = 320;
@@ -148,6 +150,7 @@ async fn stop_of_the_last_host_handles_the_backlog_first() {
     assert_eq!(dead_letters(&network), 0);
 }
 
+/// Guarantee: handoff-loss-reports.
 #[tokio::test(start_paused = true)]
 async fn tells_in_an_unconfirmed_transfer_are_reported_and_not_repeated() {
     let (network, _hosts) = start(3).await;

@@ -101,6 +101,7 @@ async fn commit_error(node: &Node) -> Result<u64, RouteAskError> {
     error
 }
 
+/// Guarantee: commit-before-reply.
 #[tokio::test(start_paused = true)]
 async fn reply_to_an_ask_fails_with_the_commit() {
     let (_network, _host, [_, caller]) = start_bank().await;
@@ -134,6 +135,7 @@ async fn reply_in_a_later_turn_waits_for_the_commit_of_that_turn() {
     }
 }
 
+/// Guarantee: commit-before-reply.
 #[tokio::test(start_paused = true)]
 async fn replies_forwards_and_tells_wait_for_the_commit() {
     let (_network, _host, [host, _]) = start_bank().await;

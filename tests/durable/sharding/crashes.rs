@@ -16,6 +16,7 @@ use super::{
 };
 use crate::diagnostics::{assert_mentions, expect_one, explained};
 
+/// Guarantee: entity-restart.
 #[tokio::test(start_paused = true)]
 async fn entities_of_crashed_node_restart_and_others_keep_running() {
     let (network, mut hosts) = start_without_roster(5).await;

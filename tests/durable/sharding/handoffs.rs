@@ -42,6 +42,7 @@ async fn start_unconfirmed_handoff() -> (Network, Vec<Entities>, BTreeMap<u16, u
     (network, hosts, before)
 }
 
+/// Guarantee: interrupted-handoff.
 #[tokio::test(start_paused = true)]
 async fn unconfirmed_handoff_is_restored_when_new_owner_crashes() {
     let (network, mut hosts, before) = start_unconfirmed_handoff().await;
@@ -63,6 +64,7 @@ async fn unconfirmed_handoff_is_restored_when_new_owner_crashes() {
     assert!(sums.iter().all(|sum| *sum == 1), "{sums:?}");
 }
 
+/// Guarantee: interrupted-handoff.
 #[tokio::test(start_paused = true)]
 async fn link_reset_before_transfer_confirmation_loses_no_state() {
     let (network, hosts, before) = start_unconfirmed_handoff().await;

@@ -31,6 +31,7 @@ async fn check_sequence(seen: &mut Vec<u64>, number: u64, cx: &mut Context) {
     }
 }
 
+/// Guarantee: entity-tell-order.
 #[tokio::test(start_paused = true)]
 async fn tells_stay_in_order_while_their_entity_moves() {
     const TELL_COUNT: u64 = 10_000;
@@ -67,6 +68,7 @@ async fn tells_stay_in_order_while_their_entity_moves() {
     assert_eq!(dead_letters(&network), 0);
 }
 
+/// Guarantee: lossless-handoff.
 #[tokio::test(start_paused = true)]
 async fn every_tell_arrives_while_a_node_joins_and_leaves() {
     const KEYS: usize = 200;
@@ -99,6 +101,7 @@ async fn every_tell_arrives_while_a_node_joins_and_leaves() {
     assert_eq!(dead_letters(&network), 0);
 }
 
+/// Guarantee: entity-isolation.
 #[tokio::test(start_paused = true)]
 async fn slow_entity_blocks_no_other_and_its_overflow_is_refused() {
     static HANDLED: AtomicU64 = AtomicU64::new(0);
@@ -255,6 +258,7 @@ async fn forwarding_buffer_is_bounded_and_does_not_block_local_entities() {
     assert_eq!(lost.ask::<u64, u64>(&0, 20 * WAIT).await, Ok(TELLS - refused));
 }
 
+/// Guarantee: lossless-handoff.
 #[tokio::test(start_paused = true)]
 async fn leaving_host_waits_for_tells_from_briefly_unreachable_sender() {
     let (network, _hosts) = start(3).await;

@@ -50,6 +50,7 @@ async fn start_two() -> (Network, Vec<Entities>, [DatabaseConnection; 2]) {
     (network, hosts, connections)
 }
 
+/// Guarantee: database-loss.
 #[tokio::test(start_paused = true)]
 async fn host_without_its_database_hands_off_its_shards_and_queues() {
     let (network, hosts, connections) = start_two().await;
@@ -113,6 +114,7 @@ async fn repeated_general_outages_move_no_shard() {
     assert_eq!(shards(), before);
 }
 
+/// Guarantee: second-cluster-waits.
 #[tokio::test(start_paused = true)]
 async fn second_cluster_waits_until_the_first_has_stopped() {
     for is_graceful in [true, false] {
@@ -145,6 +147,7 @@ async fn second_cluster_waits_until_the_first_has_stopped() {
     }
 }
 
+/// Guarantee: second-cluster-waits.
 #[tokio::test(start_paused = true)]
 async fn cluster_that_has_lost_the_lease_stops_its_entities() {
     let database = SimulatedDatabase::new();

@@ -174,6 +174,7 @@ fn oldest(nodes: &[Node]) -> usize {
     nodes.iter().position(|node| node.unique_address() == oldest).unwrap()
 }
 
+/// Guarantee: state-fencing.
 #[tokio::test(start_paused = true)]
 async fn shards_of_unreachable_host_are_taken_over_and_its_writes_fenced() {
     let store = Store::in_memory();
@@ -256,6 +257,7 @@ async fn isolated_coordinator_takes_over_no_shards() {
     }
 }
 
+/// Guarantee: state-fencing.
 #[tokio::test(start_paused = true)]
 async fn two_clusters_on_one_store_report_the_conflict_and_lose_nothing() {
     let store = Store::in_memory();

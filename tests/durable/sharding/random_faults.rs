@@ -111,6 +111,7 @@ impl Scenario {
     }
 }
 
+/// Guarantee: rosterless-entity.
 #[tokio::test(start_paused = true)]
 async fn no_entity_runs_twice_and_all_recover_after_random_faults() {
     let seeds = std::env::var("TELLWIRE_SEEDS").ok().and_then(|text| text.parse().ok());

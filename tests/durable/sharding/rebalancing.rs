@@ -13,6 +13,7 @@ use super::{
     DELAY_UNIT, WAIT, add, add_to, dead_letters, host, reset_checker, settle, shard_counts, start,
 };
 
+/// Guarantee: state-handoff.
 #[tokio::test(start_paused = true)]
 async fn shutdown_hands_off_all_shards_promptly() {
     let (network, hosts) = start(3).await;

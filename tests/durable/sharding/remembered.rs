@@ -49,6 +49,7 @@ fn host(node: &Node, store: &Store, factory: &Arc<Mutex<Factory>>) -> Entities {
     node.entities("device", make).shards(16).persist_keys_in(store).remembered().start().unwrap()
 }
 
+/// Guarantee: remembered-entities.
 #[tokio::test(start_paused = true)]
 async fn entity_restarts_after_a_panic_or_stop_but_not_after_forget() {
     let (network, _hosts) = start(1).await;

@@ -7,6 +7,7 @@ use tellwire::testkit::Network;
 
 use super::{WAIT, add, add_to, dead_letters, host, settle};
 
+/// Guarantee: rolling-update.
 #[tokio::test(start_paused = true)]
 async fn each_shard_moves_once_during_rolling_update() {
     const OLD: usize = 3;

@@ -309,6 +309,7 @@ fn millis(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
+/// Guarantee: faulty-handoffs.
 #[test]
 fn acknowledged_writes_are_stored_and_each_tell_is_handled_once_or_reported() {
     let variable = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());

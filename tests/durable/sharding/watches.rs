@@ -112,6 +112,7 @@ async fn entity_is_notified_of_termination_once_after_last_message() {
     }
 }
 
+/// Guarantee: watch-handoff.
 #[tokio::test(start_paused = true)]
 async fn entity_keeps_its_watches_after_handoff() {
     let (network, _hosts) = start(3).await;

@@ -11,6 +11,7 @@ use super::builds::{
 use super::fixtures::{Backend, WAIT};
 use super::host::{Command, Host, KEY, KIND, cluster, run, stored};
 
+/// Guarantee: kept-fields.
 #[tokio::test]
 async fn kept_field_survives_turns_a_rollback_and_restarts() {
     for backend in Backend::all() {

@@ -43,6 +43,7 @@ macro_rules! tests {
                 { count: u32, discount: u32, status: Status },
                 { Open, Refunded });
 
+            /// Guarantee: unknown-fields.
             #[tokio::test(start_paused = true)]
             async fn unknown_fields_are_refused_without_evolve() {
                 let store = stored::<New>(&new_order()).await;

@@ -152,6 +152,7 @@ impl Writer {
     }
 }
 
+/// Guarantee: unknown-fields.
 #[test]
 fn document_is_refused_exactly_if_it_has_an_unknown_or_renamed_field() {
     for seed in 0..150 {

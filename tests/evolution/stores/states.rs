@@ -10,6 +10,7 @@ use super::builds::{
 };
 use super::host::{Command, Host, KIND, Read, assert_refused, node_with, run, stored, verify};
 
+/// Guarantee: stored-evolution.
 #[tokio::test(start_paused = true)]
 async fn reordered_fields_and_variants_are_read_by_name() {
     assert_eq!(read::<Base, Reordered>(order()).await, Ok(order()));
@@ -101,6 +102,7 @@ async fn rename_with_an_alias_is_read() {
     assert_eq!(read::<Aliased, Base>(renamed).await, Ok(order()));
 }
 
+/// Guarantee: stored-evolution.
 #[tokio::test(start_paused = true)]
 async fn rename_without_an_alias_is_refused() {
     assert_refused(read::<Base, Renamed>(order()).await, "note");

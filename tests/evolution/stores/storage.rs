@@ -81,6 +81,7 @@ async fn values_are_read_from_a_copy_in_a_database() {
     check::<Base>(&database).await;
 }
 
+/// Guarantee: stored-evolution.
 #[tokio::test]
 async fn values_are_read_after_the_store_is_opened_again() {
     for backend in Backend::all() {

@@ -23,6 +23,7 @@ use std::{env, thread};
 use crate::builds::Direction;
 use crate::properties::Judge;
 
+/// Guarantee: no-misreading.
 #[test]
 fn values_on_links_and_in_stores_are_read_as_written_or_refused() {
     for_each_pair(|| {

@@ -7,6 +7,7 @@ use crate::{
     check, form_cluster, millis, random, run_for_random, running, secs, settings, wait_agreed,
 };
 
+/// Guarantee: final-removal.
 #[test]
 fn survivors_agree_after_random_faults() {
     check("survivors_agree_after_random_faults", |cluster| {

@@ -7,6 +7,7 @@ use crate::{
     check, form_cluster, millis, none_downed, random, run_for_random, running, secs, wait_agreed,
 };
 
+/// Guarantee: lossy-network.
 #[test]
 fn no_member_is_removed_in_hour_of_loss_jitter_and_pauses() {
     Seeds::from_environment(HOUR_TEST_SEEDS).run(

@@ -176,6 +176,7 @@ fn pdu_with_spoofed_sender_is_ignored() {
     });
 }
 
+/// Guarantee: final-removal.
 #[test]
 fn member_reporting_all_others_unreachable_is_downed_alone() {
     check("member_reporting_all_others_unreachable_is_downed_alone", |cluster| {

@@ -134,6 +134,7 @@ fn cluster_reforms_after_majority_crash_once_node_returns() {
     });
 }
 
+/// Guarantee: cluster-merge.
 #[test]
 fn running_nodes_form_single_cluster_after_random_faults() {
     check("running_nodes_form_single_cluster_after_random_faults", |cluster| {

@@ -24,6 +24,7 @@ fn partition_that_heals_downs_no_member() {
     });
 }
 
+/// Guarantee: one-survivor.
 #[test]
 fn exactly_one_of_two_sides_survives() {
     check("exactly_one_of_two_sides_survives", |cluster| {
@@ -115,6 +116,7 @@ fn bridging_node_survives_with_one_of_two_separated_pairs() {
     });
 }
 
+/// Guarantee: minimal-downing.
 #[test]
 fn partial_partition_downs_minimum_number_of_members() {
     check("partial_partition_downs_minimum_number_of_members", |cluster| {

@@ -104,6 +104,7 @@ async fn one_rejected_link_or_a_closed_port_evicts_no_member() {
     assert_eq!(records.activations(), before);
 }
 
+/// Guarantee: process-pause.
 #[tokio::test]
 async fn pauses_of_up_to_eight_seconds_lose_no_state() {
     let name = "failover::pauses_of_up_to_eight_seconds_lose_no_state";
@@ -121,6 +122,7 @@ async fn pauses_of_up_to_eight_seconds_lose_no_state() {
     }
 }
 
+/// Guarantee: single-instance.
 #[tokio::test]
 async fn process_that_resumes_after_its_eviction_handles_no_queued_message() {
     let name = "failover::process_that_resumes_after_its_eviction_handles_no_queued_message";

@@ -24,6 +24,8 @@ struct Round {
 
 /// Runs `TELLWIRE_ROUNDS` rounds with consecutive seeds starting at `TELLWIRE_SEED`. Up to
 /// `TELLWIRE_NETWORKS` rounds run concurrently.
+///
+/// Guarantee: cluster-merge.
 #[tokio::test]
 async fn hosts_form_single_cluster_after_random_faults() {
     let count = env_number("TELLWIRE_ROUNDS", 5);

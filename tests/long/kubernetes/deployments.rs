@@ -15,6 +15,7 @@ use crate::leases::create_unused_lease;
 use crate::shop::Shop;
 use crate::{SECOND, until};
 
+/// Guarantee: kubernetes-cluster.
 #[tokio::test]
 #[expect(clippy::print_stdout, reason = "prints the measured time")]
 async fn five_pods_that_start_at_once_form_one_cluster() {
@@ -79,6 +80,7 @@ async fn exactly_one_of_two_pods_continues_after_a_crash_or_a_partition() {
     }
 }
 
+/// Guarantee: healing.
 #[tokio::test]
 #[expect(clippy::print_stdout, reason = "prints the measured time")]
 async fn replacements_for_two_of_three_pods_serve_without_an_operator() {
@@ -122,6 +124,7 @@ async fn budget_allows_the_eviction_of_pods_that_are_not_ready() {
     shop.plane.admin.send("POST", &format!("{PODS}/{name}/eviction"), &eviction).await;
 }
 
+/// Guarantee: kubernetes-cluster.
 #[tokio::test]
 async fn outage_of_the_api_server_suspends_singletons_but_keeps_the_cluster() {
     let name = "deployments::outage_of_the_api_server_suspends_singletons_but_keeps_the_cluster";
@@ -149,6 +152,7 @@ async fn outage_of_the_api_server_suspends_singletons_but_keeps_the_cluster() {
     assert_eq!(shop.until_settled(3).await, before);
 }
 
+/// Guarantee: kubernetes-cluster.
 #[tokio::test]
 async fn rollout_and_scale_down_fail_no_ask_and_move_the_singleton_once() {
     let name = "deployments::rollout_and_scale_down_fail_no_ask_and_move_the_singleton_once";

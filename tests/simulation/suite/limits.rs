@@ -11,6 +11,7 @@ use tellwire::testkit::cluster::Seeds;
 use tellwire::testkit::{Faults, Simulation, World};
 use tokio::time::{Instant, sleep};
 
+/// Guarantee: task-limits.
 #[test]
 fn limits_hold_through_crashes_and_moves() {
     let groups = [Faults::ORDINARY, Faults::FAILURES, Faults::ALL.without(Faults::OUTSIDERS)];

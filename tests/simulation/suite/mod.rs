@@ -88,6 +88,7 @@ impl Configuration {
     }
 }
 
+/// Guarantee: single-instance.
 #[test]
 fn properties_hold() {
     let seeds = Seeds::from_environment(CONFIGURATIONS).range();

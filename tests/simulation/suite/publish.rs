@@ -14,6 +14,7 @@ use tellwire::testkit::cluster::Seeds;
 use tellwire::testkit::{Faults, Simulation, World};
 use tokio::time::sleep;
 
+/// Guarantee: publish-gaps.
 #[test]
 fn subscribers_learn_of_every_loss() {
     let groups = [Faults::ORDINARY, Faults::FAILURES, Faults::ALL.without(Faults::OUTSIDERS)];

@@ -47,6 +47,7 @@ async fn outage_of_the_backend_suspends_work_but_keeps_its_state() {
     assert_eq!(Target::Singleton.try_ask(&node, 2 * SECOND).await, Some(before));
 }
 
+/// Guarantee: one-working-cluster.
 #[tokio::test(start_paused = true)]
 async fn only_one_of_two_clusters_runs_work_and_a_superseded_cluster_ends() {
     // The first cluster either finds the second cluster's lease, or only its changed token.
@@ -106,6 +107,7 @@ async fn cluster_without_the_backend_yields_to_a_seed_that_was_never_a_member() 
     assert!(cluster.serves(3).await && !cluster.serves(0).await);
 }
 
+/// Guarantee: one-working-cluster.
 #[tokio::test(start_paused = true)]
 async fn cluster_without_the_backend_yields_to_a_seed_that_has_left() {
     let (cluster, connections) = start_with_backend(4).await;

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 use super::workload::Target;
 use super::{Cluster, HOLD, LONG, SECOND};
 
+/// Guarantee: failover-time.
 #[tokio::test(start_paused = true)]
 async fn work_of_a_crashed_node_resumes_within_a_second() {
     let cluster = Cluster::start(5).await;
@@ -49,6 +50,7 @@ async fn restart_at_the_same_address_does_not_delay_failover() {
     cluster.wait_until_active(0..5).await;
 }
 
+/// Guarantee: entity-ask-once.
 #[cfg(feature = "entities")]
 #[tokio::test(start_paused = true)]
 async fn ask_during_a_crash_is_handled_at_most_once_despite_a_restart() {

@@ -55,6 +55,7 @@ async fn restarts_in_quick_succession_rejoin_without_waiting_for_a_member_that_h
     }
 }
 
+/// Guarantee: healing.
 #[tokio::test(start_paused = true)]
 async fn last_node_succeeds_its_cluster_with_higher_tokens() {
     let (cluster, _) = start_with_backend(3).await;
@@ -96,6 +97,7 @@ async fn members_that_leave_together_release_the_lease_of_the_cluster() {
     assert_eq!(connections[0].holder("roster/Test"), None);
 }
 
+/// Guarantee: healing.
 #[tokio::test(start_paused = true)]
 async fn majority_without_the_backend_yields_to_a_minority_with_the_backend() {
     for regains_backend_first in [true, false] {
@@ -147,6 +149,7 @@ async fn minority_does_not_take_the_lease_right_after_an_outage_of_the_backend()
     assert_eq!(Target::Singleton.try_ask(&cluster.node(0), SECOND).await, Some(before));
 }
 
+/// Guarantee: slow-members.
 #[tokio::test(start_paused = true)]
 async fn host_in_a_crash_loop_does_not_block_slow_takeovers() {
     let cluster = Cluster::start_idle(3, |_, node| node).await;

@@ -11,6 +11,7 @@ use super::workload::Target;
 use super::{Cluster, HOLD, SECOND};
 use crate::diagnostics::explained;
 
+/// Guarantee: failover-time.
 #[tokio::test(start_paused = true)]
 async fn work_of_a_minority_is_suspended_first_and_resumes_within_five_seconds() {
     for minority in [&[0][..], &[0, 1]] {
@@ -129,6 +130,7 @@ async fn node_that_only_sends_or_only_receives_is_evicted() {
     }
 }
 
+/// Guarantee: manual-down.
 #[tokio::test(start_paused = true)]
 async fn manual_down_gives_a_minority_no_quorum() {
     let cluster = Cluster::start(5).await;

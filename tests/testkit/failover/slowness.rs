@@ -32,6 +32,7 @@ async fn lease_grows_in_one_step_on_a_slow_network_and_shrinks_afterwards() {
     }
 }
 
+/// Guarantee: slow-members.
 #[tokio::test(start_paused = true)]
 async fn single_slow_member_keeps_its_work() {
     for slow in [0, 4] {

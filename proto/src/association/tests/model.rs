@@ -86,12 +86,14 @@ fn explore(min_states: usize, bounds: Bounds) {
     assert!(count >= min_states, "{count} states of {bounds:?}");
 }
 
+/// Guarantee: single-connection.
 #[test]
 fn single_dial_preserves_invariants() {
     explore(19, Bounds { tells: [2, 0], ..BOUNDS });
     explore(16, Bounds { tells: [0, 2], ..BOUNDS });
 }
 
+/// Guarantee: single-connection.
 #[test]
 fn simultaneous_dials_preserve_invariants() {
     explore(500, Bounds { tells: [2, 2], ..BOUNDS });

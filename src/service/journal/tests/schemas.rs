@@ -104,6 +104,7 @@ pub(super) async fn assert_each_build_reads_own_records(store: &Store) {
     assert_eq!(balances::<UNHASHED>(store).await, [Some(1), Some(2), Some(3)]);
 }
 
+/// Guarantee: stored-schemas.
 #[tokio::test]
 async fn record_with_another_schema_is_refused() {
     for location in StoreLocation::all() {
@@ -268,6 +269,7 @@ pub(super) mod entities {
         node.entity("account", key).ask(&cents, TIMEOUT).await
     }
 
+    /// Guarantee: stored-schemas.
     #[tokio::test]
     async fn state_with_another_schema_is_refused_and_survives_for_the_rollback() {
         for location in StoreLocation::all() {

@@ -160,6 +160,7 @@ async fn assert_calls_wait_for_standby(interrupt: &str) {
     assert_eq!(promoted, "4|7|08|3|ada|held");
 }
 
+/// Guarantee: synchronous-standby.
 #[tokio::test]
 async fn retry_of_terminated_commit_waits_for_standby() {
     assert_calls_wait_for_standby("pg_terminate_backend").await;

@@ -18,6 +18,7 @@ fn back_up(fixture: &Fixture, path: &std::path::Path) -> Result<(), StoreError> 
     runtime.block_on(fixture.store.back_up(path))
 }
 
+/// Guarantee: complete-backup.
 #[test]
 fn backup_during_appends_is_independent_store() {
     let dir = tempfile::tempdir().unwrap();

@@ -25,6 +25,7 @@ struct Scenario {
     confirmed: (u64, u64),
 }
 
+/// Guarantee: durable-file.
 #[test]
 fn acknowledged_writes_survive_random_disk_faults() {
     Seeds::from_environment(SEEDS).run("acknowledged_writes_survive_random_disk_faults", |seed| {

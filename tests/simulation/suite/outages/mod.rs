@@ -21,6 +21,7 @@ enum Settings {
     OneWithoutFailover,
 }
 
+/// Guarantee: database-failover.
 #[test]
 fn cluster_serves_while_faults_last() {
     run(Seeds::from_environment(FAULT_GROUPS as u64).range());

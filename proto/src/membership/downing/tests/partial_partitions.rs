@@ -13,6 +13,7 @@ use super::super::{
 };
 use super::{DecisionCase, address, marked_by, names, rows_between, shared_view};
 
+/// Guarantee: minimal-downing.
 #[test]
 fn fewest_members_are_downed_to_restore_full_connectivity() {
     let table = [

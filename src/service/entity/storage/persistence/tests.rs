@@ -69,6 +69,7 @@ async fn check_stale_writes(first: &Store, second: &Store) {
     assert_eq!(first.probe().await, Ok(()));
 }
 
+/// Guarantee: stale-writes.
 #[tokio::test]
 async fn file_refuses_writes_based_on_stale_read() {
     let folder = tempfile::tempdir().unwrap();
@@ -88,6 +89,7 @@ mod postgres {
     use super::*;
     use crate::testkit::Postgres;
 
+    /// Guarantee: stale-writes.
     #[tokio::test]
     async fn database_refuses_writes_based_on_stale_read() {
         let Some(server) = Postgres::start().unwrap() else { return };
