@@ -16,6 +16,27 @@
 //! # Ok(()) }
 //! ```
 //!
+//! # Outages of the API server
+//!
+//! A starting node with leases gives up after 30 s, and Kubernetes restarts its container. After an
+//! outage, the running cluster has 6 s to renew its lease before another node may take it. A lease
+//! request consists of a read and a write, which together must finish within 5 s. The node honors
+//! `Retry-After` for up to 3 s.
+//!
+//! If all members lose the API server, the cluster suspends its singletons and entities, and its
+//! lease expires. A new pod that reaches the API server but no member then forms the next cluster,
+//! and the members of the previous cluster rejoin. A crash of all pods likewise delays the next
+//! cluster until the previous cluster's lease has expired.
+//!
+//! # Objects and load
+//!
+//! Lease objects have the label `tellwire-lease`, and nodes delete those that have been free for a
+//! day. The object `tellwire-identity` distinguishes namespaces of the same name in different
+//! Kubernetes clusters. Each member sends up to two requests per lease every 5 s.
+//!
+//! A forced deletion of a pod does not remove its member at once, because the process may still be
+//! running. The cluster removes the member when the member stops answering.
+//!
 //! Layer 6.
 
 mod client;
@@ -81,6 +102,10 @@ impl Api {
 
     /// Returns a source of [seeds](crate::NodeBuilder::seeds_from): the pods that match a label
     /// selector such as `app=shop`.
+    ///
+    /// The seeds are the 64 oldest pods that match, have an IP address and a running container, and
+    /// are not terminating. The oldest pod forms the cluster. With [`leases`](Self::leases), any of
+    /// these pods can.
     ///
     /// `port` is the name or the number of the container port on which the nodes listen. The
     /// service account needs `list` on `pods`.

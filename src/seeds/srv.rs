@@ -26,6 +26,13 @@ use super::{Seeds, SeedsError};
 /// In Kubernetes, the service must be headless, have a named port, and set
 /// `publishNotReadyAddresses`.
 ///
+/// In Consul, register the cluster port. Consul omits failing instances, so check `/healthz`, not
+/// `/readyz`. The system resolver must forward `.consul` to Consul, because the records point to
+/// names in that domain.
+///
+/// Nomad's built-in service registry has no DNS interface. Register the service with Consul, or
+/// render the addresses into a [`seeds_file`](crate::NodeBuilder::seeds_file) with a template.
+///
 /// This type needs the feature `dns`, which requires Rust 1.88.
 #[derive(Debug, Clone)]
 pub struct Srv {

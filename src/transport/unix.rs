@@ -36,6 +36,12 @@ use super::{Link, Listener, Privacy, Transport, TransportError};
 use crate::address::{Address, Endpoint};
 
 /// A transport over Unix domain sockets.
+///
+/// Only the socket's file [mode](Self::mode) restricts callers. A warning names any conflicting
+/// socket of another user.
+///
+/// A stale socket from a killed node is replaced. A socket that the node lacks permission to dial
+/// counts as in use. Root can dial every socket, and so also replaces other users' stale sockets.
 #[derive(Debug, Clone)]
 pub struct UnixSockets {
     directory: PathBuf,

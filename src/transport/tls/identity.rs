@@ -24,6 +24,52 @@ use crate::transport::{MayBe, PeerCertificate, PeerNames};
 ///
 /// Use a dedicated CA for the cluster, because any holder of a certificate from a trusted CA can
 /// connect to the nodes. All clones share the same identity.
+///
+/// # Files
+///
+/// Files may be PEM or DER. In PEM, each `-----BEGIN …-----` must be on a line of its own.
+/// Intermediate certificates may be in any of the three files, in any order. The node presents all
+/// valid copies of an intermediate, such as both copies of a cross-signed intermediate, because
+/// peers may trust any root. The node warns about the expiry of each copy.
+///
+/// # Trust anchors
+///
+/// - Certificates in the CA file are trusted regardless of their validity dates, extended key usage
+///   and `pathlen`. Loading logs a warning if a CA has a weak or unsupported key, or is signed with
+///   SHA-1 or MD5.
+/// - `keyUsage` is not enforced. An intermediate with `CA:TRUE` can sign without `keyCertSign`.
+/// - A node or client certificate in the CA file is ignored with a warning. This applies to any
+///   certificate that has another issuer and lacks `CA:TRUE`, unless its only stated usage is
+///   `keyCertSign`.
+/// - A self-signed certificate counts as a CA. If the signature cannot be checked, as with SHA-1, a
+///   certificate counts as self-signed when its subject equals its issuer and it states no usage.
+/// - Put an intermediate into the CA file on all nodes or on none. If only a node's own CA file has
+///   the intermediate that restricts the node to `clientAuth`, only the members report why the node
+///   cannot join, and the node must be restarted with its new certificate.
+/// - Name constraints must cover both DNS names and IP addresses, because `DNS:10.0.0.7` counts as
+///   the IP address. Such constraints leave URIs unrestricted. With any URI constraint, all
+///   certificates that contain a URI are refused.
+///
+/// # Client certificates
+///
+/// A node whose certificate has only the usage `clientAuth` cannot be a member. As a first seed,
+/// such a node does not form a cluster. It forms a cluster of its own only if it has no other
+/// seeds, or is told to `join` its own address.
+///
+/// When a client certificate is replaced with a node certificate, the node reconnects within
+/// seconds, without losing tells, and can then join. A restart is needed if the restriction to
+/// `clientAuth` came from the peers' CA files, and the node's own files did not show it.
+///
+/// # Several certificates for one key
+///
+/// A renewed certificate for the same key can be placed next to the old certificate, even before it
+/// is valid. The node chooses among its certificates only by dates and issuers: a valid
+/// certificate, preferably from a trusted CA, and then preferably not close to expiry. The expiry
+/// warning continues until the renewed certificate is valid, or for as long as a renewed
+/// intermediate is unusable.
+///
+/// Keep no other certificates for the key in the files. A running node refuses to switch to a
+/// certificate with wrong names or usages, but a starting node may select it.
 #[derive(Clone)]
 pub struct Identity(Arc<Shared>);
 
@@ -125,7 +171,10 @@ impl Identity {
 
     /// Reloads the files immediately.
     ///
-    /// The files are also reloaded automatically, at most once per second.
+    /// The files are also reloaded automatically, at most once per second. Only startup and this
+    /// method wait for a hung disk. An automatic reload delays the node by at most 250 ms, and
+    /// `explain()` names the files until the read completes. A named pipe without a writer never
+    /// completes; changed files are then picked up only after a call of this method or a restart.
     ///
     /// # Errors
     /// Returns an [`IdentityError`] if the files are unreadable or unusable. The previous

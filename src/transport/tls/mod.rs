@@ -157,7 +157,18 @@ impl Tls {
     ///
     /// Anyone who can reach this node can then send messages and claim any address, including a
     /// member's address. No incoming peer counts as authenticated or has a name, even if the peer
-    /// has a certificate.
+    /// has a certificate. In detail:
+    ///
+    /// - Anyone can learn the members' addresses by claiming to be a member. A process on the same
+    ///   machine can join.
+    /// - An impostor can claim a member's address at a node that has never connected to the member,
+    ///   for example just after startup. The impostor receives the member's messages until the real
+    ///   member dials or is dialled.
+    /// - A node that has connected to the member refuses the impostor, even after the member is
+    ///   gone. The node accepts the impostor only if the impostor answers at the member's address,
+    ///   if the member was removed and its process is paused, or if the impostor also claims the
+    ///   member's UID, which the member reveals to any caller.
+    /// - Claims about another cluster are not verified, and may appear in `explain()`.
     #[must_use]
     pub fn allow_anonymous_clients(self) -> Self {
         Self { client_auth: ClientAuth::Disabled, ..self }
