@@ -1,4 +1,4 @@
-//! The counter of "Remote actors in five minutes" as a kameo actor.
+//! The counter of the quickstart as a kameo actor, which the guide "Actors" shows.
 //!
 //! ```text
 //! cargo run --features kameo --example counter_kameo -- 127.0.0.1:2552

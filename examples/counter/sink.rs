@@ -1,5 +1,5 @@
-//! The counter of "Remote actors in five minutes" behind a `RemoteMessageSink` that prints each
-//! message.
+//! The counter of the quickstart behind a `RemoteMessageSink` that prints each message, which the
+//! guide "Actors" shows.
 //!
 //! ```text
 //! cargo run --example counter_sink -- 127.0.0.1:2552
