@@ -1,10 +1,21 @@
 //! Reproducible replacements for hash tables, watch channels and random numbers.
 //!
-//! A simulated run must depend on its seed alone. The hash tables of `std` iterate in a random
-//! order, and tokio's watch channel wakes its receivers in a random order, so nodes, services and
-//! stores use the types of this module instead. For the same reason, every `select!` is `biased`.
+//! All hosts of a simulated run share one current-thread runtime with a paused clock. tokio then
+//! polls tasks in the order in which they were woken, so a run depends on its seed alone if nothing
+//! else is random. Nodes, services and stores therefore use these replacements:
+//!
+//! | Source of randomness | Replacement |
+//! |---|---|
+//! | The iteration order of hash tables | This module's tables, whose keys come from the seed |
+//! | The wake order of `tokio::sync::watch` | `watch`, which wakes receivers in order |
+//! | `select!` | `biased;`, because tokio's generator can be seeded only with `tokio_unstable` |
+//! | Store IDs, terms, nonces and lease holders | `fill_random` and `random_u64` |
+//! | The store's writer thread and blocking reads | `store/redb/writer/inline.rs` |
+//! | The system clock in journals | The virtual time of the run |
 //!
 //! Outside a [simulated run](run), hash keys and random numbers come from the operating system.
+//! `tests/layers` rejects the random originals, and the simulation suite runs seeds twice and
+//! compares their traces.
 
 mod hash_tables;
 #[cfg(feature = "testkit")]

@@ -2,6 +2,12 @@
 //!
 //! Forwarded messages and shared entries refer to their formats for an unknown time. The formats
 //! are therefore never freed, and their total size is limited.
+//!
+//! A gateway preserves unknown fields in this way. If a gateway's conversion drops a field, or if
+//! its type skips or buffers a part in a codec with names, the gateway forwards the sender's bytes
+//! and format. A relayed reply also keeps its format. A gateway must still decode the message, so
+//! it refuses a variant that it does not know. The gateway also refuses the message if this table,
+//! or the link, has no room for the format.
 
 use std::collections::BTreeMap;
 

@@ -165,6 +165,9 @@ pub enum StoreError {
         version: u32,
     },
     /// The file is not a store, or the store is truncated or corrupt.
+    ///
+    /// A gap between the records of a journal also causes this error for readers, folds, followers
+    /// and worker groups, in a file and in PostgreSQL. In a file, a sync detects gaps too.
     #[error("{} is corrupt or is not a store: {why}", path.display())]
     Damaged {
         /// The path of the file, or the name of the database.
@@ -261,6 +264,33 @@ impl Store {
     /// All data in the file is read and verified. After a crash, opening takes a few seconds per
     /// GB.
     ///
+    /// The log records each new store. If the program starts before the store's disk is mounted,
+    /// this method creates an empty store in the mount point, unless `path` is a symbolic link to
+    /// the file.
+    ///
+    /// # Compaction
+    ///
+    /// When the data would fit into an eighth of a file of at least 8 MiB, the store copies itself
+    /// to a smaller file in the same directory and renames the copy, while remaining in use.
+    /// Compaction is impossible if the file is bind-mounted on its own, or if the program cannot
+    /// create files in the directory. Such a file never shrinks, and after a failed write the file
+    /// is refused until you remove the restriction or remount the disk.
+    ///
+    /// # Corruption
+    ///
+    /// All checksums are verified by this method, by [`back_up`](Self::back_up), and before
+    /// compaction. While the store is open, each page read from disk is verified too, which costs 1
+    /// MiB of memory per GiB. An altered record is therefore never delivered or rewritten. Once
+    /// corruption is found, the store stops reading and writing. Three cases remain:
+    ///
+    /// - Corruption in pages that are not read, or are served from the cache, is found only by the
+    ///   next full check. Until then, appends continue into a file that the next `open` will
+    ///   refuse. Take backups regularly, since each backup is a full check.
+    /// - If the process crashes within 0.5 s of a write and exactly that write is then corrupted,
+    ///   the damage looks like a torn write. `open` discards the write and logs the fact.
+    ///   `process::exit` counts as a crash, because the `Store` is not dropped.
+    /// - A program built with `panic = "abort"` may abort whenever it opens a corrupt file.
+    ///
     /// # Errors
     /// Returns [`StoreError`] if the file is already open, is corrupt, was written by a newer
     /// version, or cannot be accessed. The file is left unchanged.
@@ -334,6 +364,39 @@ impl Store {
     ///
     /// The file appears under the name `to` only when the whole backup is on disk. If the future is
     /// dropped before then, no backup is created.
+    ///
+    /// # Restoring
+    ///
+    /// To restore a backup, stop the program and copy the backup over the store's file. What the
+    /// followers of a journal then receive depends on which store was restored.
+    ///
+    /// **The journal's store was restored.** Followers receive everything that is appended after
+    /// the restore, regardless of the clock. This includes records recovered by a sync, which a
+    /// follower may have handled before. Records parked since the backup are redelivered if the
+    /// backup contains them, even if you discarded them.
+    ///
+    /// **A follower's store was restored.** With the next record, the follower again receives the
+    /// records handled since the backup, as far as the journal retains them. The log reports the
+    /// redelivery and any missing records. Records discarded since the backup are redelivered too.
+    /// Records parked before the backup and successfully retried afterwards are not. The journal's
+    /// store may have been restored as well.
+    ///
+    /// Automatic redelivery requires that the follower's node uses the restored store as its
+    /// `offset_store`, and that the backup is newer than the follower's first record. Otherwise,
+    /// and for worker groups, call `remove_follower(name)` and then `follow` or `share` on the
+    /// journal before restarting the follower. All records are then delivered again.
+    ///
+    /// **The journal ran from a backup, and then returned to its newer file.** A follower whose
+    /// store was also restored receives the records that only the newer file has. The exception is
+    /// a follower without transactions whose program has restarted since. For such a follower, call
+    /// `remove_follower(name)` and `follow`.
+    ///
+    /// **A follower starts with an empty or wrong store.** Delivery continues from the confirmed
+    /// offset, and both nodes log the mismatch. Stop the follower and put the right store in place.
+    /// If that store is lost, keep the new store and call `remove_follower(name)` and `follow`. The
+    /// actor then receives the retained records that it lacks, after the records handled in the
+    /// meantime. A new follower that starts after deleted records logs a similar message on its own
+    /// node only, and needs no action.
     ///
     /// # Errors
     /// Returns [`Damaged`](StoreError::Damaged) if the store is corrupt, which is checked first.

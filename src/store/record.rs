@@ -20,6 +20,8 @@ use crate::codec::Bytes;
 /// warning. A fold that lacks a deleted record
 /// [fails](crate::service::journal::JournalError::Gone).
 ///
+/// Deleted records remain readable in the raw file for some time.
+///
 /// # Examples
 ///
 /// ```no_run
@@ -40,11 +42,18 @@ pub enum Retention {
     /// Retains records until every follower has confirmed them, and retains all records if the
     /// journal has never had a follower.
     ///
+    /// A follower or group protects records as soon as `start` has returned, and a fold as soon as
+    /// `fold` has returned. In PostgreSQL, other nodes see a follower only once its row is written,
+    /// a moment later, and a fold after its first `state` call.
+    ///
     /// A journal that is [synced](crate::service::journal::Journal::sync) refuses this policy,
     /// because its peers confirm no records.
     UntilConfirmed,
     /// Retains records for the given duration. Older records are deleted even if a follower has not
     /// handled them.
+    ///
+    /// A clock that is briefly wrong neither deletes records early nor keeps them too long. After a
+    /// reboot, the deletion resumes five minutes after a wrong clock has been corrected.
     For(Duration),
     /// Retains the newest records whose messages add up to the given number of bytes. Older records
     /// are deleted even if a follower has not handled them.

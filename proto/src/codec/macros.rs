@@ -74,6 +74,41 @@ use super::CodecEntry;
 /// | `by_position` | Accepts a bincode type with an incomplete layout, or a stored Postcard type without a schema hash. A change of such a type can be misread. |
 /// | `until understood "shop.v1.AddItem" => AddItemV1` | Sends the given older version to each peer that is not known to accept this version. |
 ///
+/// # Unknown fields in JSON, MessagePack and CBOR
+///
+/// These codecs write the names of fields, so their values have no layout. A node checks each value
+/// instead:
+///
+/// | Value | Refused if it has |
+/// |---|---|
+/// | An entity's state or row | An unknown field |
+/// | A fold's snapshot, which is then rebuilt | An unknown or a missing field |
+/// | Another stored value, or a shared value | A renamed field |
+/// | A message or reply, if either build declares `evolve` | A renamed field |
+///
+/// A field is *unknown* if it is not null, `ignore` does not list it, and neither another type of
+/// value nor its absence affects decoding. A field is *missing* if the value lacks it under all of
+/// its aliases, although this build reads it and writes its default. An unknown field counts as
+/// *renamed* if its struct has a missing field, or if a field of the same name is missing in
+/// another struct.
+///
+/// In these codecs, a path in `ignore` must match exactly. The path consists of the names of fields
+/// and of externally tagged variants, without positions and keys of maps. A variant that
+/// `#[serde(other)]` would replace counts as an unknown field, with a path such as `status.Held`.
+/// In a `Result`, `Option` or `Vec` of messages, the path starts at the part.
+///
+/// The check has these limits:
+///
+/// - Records with the same field names count as one type if they differ only in a feature, such as
+///   a tag, that has more than 32 values.
+/// - A value that the type reads but cannot write, such as a variant with `skip_serializing`, is
+///   refused if the type skips a field that `ignore` does not list. Inside a tagged enum or
+///   `flatten`, such a field goes unnoticed.
+/// - A field with both `skip_deserializing` and `skip_serializing_if` looks unknown when it is
+///   written. The turn that would store it fails, unless `ignore` lists the field.
+/// - A variant is recognized by its name, so a catch-all variant whose name starts with a digit, or
+///   one that is implemented by hand, goes unnoticed.
+///
 /// # Versions
 ///
 /// To receive an old version, write `"shop.v1.AddItem" => AddItemV1 as AddItem`. The node decodes

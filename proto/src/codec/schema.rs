@@ -121,6 +121,9 @@ impl SchemaTable {
     }
 
     /// Returns the changes from this table to `later`, ordered by manifest.
+    ///
+    /// The result omits the refusals that concern only some values, because nearly every new
+    /// variant has such a refusal.
     #[must_use]
     #[inline]
     pub fn changes_to(&self, later: &Self) -> Vec<Change> {

@@ -27,6 +27,9 @@ use crate::store::{
 /// rebuilds its state from the records and appends a suffix to its name, or fails if the first
 /// records are gone. As after any change of name, [`Journal::remove_follower`] releases the records
 /// that are kept for the unused snapshot.
+///
+/// After a fold has skipped an unknown field or variant in a record, the fold stores no snapshots,
+/// so that a newer build reads that record again.
 pub struct Fold<M, S, F> {
     journal: Journal<M>,
     name: Arc<str>,

@@ -44,6 +44,12 @@ use crate::transport::{Privacy, is_loopback};
 ///
 /// Other failures, such as an unreachable node or a missing actor, are retried without limit.
 ///
+/// A record can kill the follower's process, for example by exhausting memory. After the process
+/// has died twice with the same batch, the records of the batch are delivered singly, one per node
+/// at a time, and each further death counts as an attempt. In a worker group, a broken connection
+/// counts as a death too. The journal's node keeps these counts in memory, so run risky handlers in
+/// a different process.
+///
 /// # Examples
 ///
 /// ```no_run
@@ -86,6 +92,22 @@ pub(super) enum Target {
 /// [retries](FollowerBuilder#failures), and [`last_error`](Self::last_error) describes the current
 /// stall. The offset also advances past a parked record, so a confirmed record was either handled
 /// or parked, unless the [retention policy](super::Retention) deleted the record first.
+///
+/// # Stalls
+///
+/// An actor may take any amount of time for a record, but slow progress is reported:
+///
+/// - If a follower keeps other records waiting for more than 10 s, `explain` reports the stall
+///   within 15 s, on both nodes. The log of the journal's node reports the stall 20 s later.
+/// - A worker that hangs with several records is reported after 10 s. A worker that hangs with a
+///   single record while other records wait is reported after a minute.
+/// - An actor that hangs while no records wait is reported after five minutes.
+/// - Records may wait for a known follower for which no node has called `follow` or `share`, after
+///   a restart, a call of `stop`, or the loss of the delivering node. Each node that has the
+///   journal open reports the follower within 25 s, until a node follows or calls
+///   `remove_follower`.
+///
+/// `explain` and the dashboard also report each follower that has parked records.
 ///
 /// # Examples
 ///

@@ -114,6 +114,16 @@ pub(crate) use crate::store::{Version, slot_of};
 /// hashes do not differ. Otherwise it gets [`JournalError::Unreadable`] for the record, and a
 /// follower treats the record as undecodable.
 ///
+/// # Limits
+///
+/// - A record must fit into `inbound.max_message` (16 MiB by default), less 8 KiB for framing. The
+///   framing takes at most half of that setting. If the record's format is longer than half of the
+///   room for framing, the excess counts towards the record's size.
+/// - Up to 4,096 journals of one remote node deliver to this node concurrently. Other journals wait
+///   their turn.
+/// - Up to 65,536 writers can [sync](Self::sync) a journal.
+/// - An [offset store](NodeBuilder::offset_store) keeps a limited number of positions.
+///
 /// # Examples
 ///
 /// ```
@@ -303,6 +313,27 @@ impl NodeBuilder {
     /// they handled since the backup.
     ///
     /// A node has one offset store, and fails to start if it is given two.
+    ///
+    /// # Limits
+    ///
+    /// The store keeps a separate *position* for each actor, journal and start of the journal's
+    /// program.
+    ///
+    /// - The store keeps the positions for the last 10,000 starts of a journal's program. Older
+    ///   records may be redelivered after [`remove_follower`](Journal::remove_follower).
+    /// - An actor has up to about 130,000 positions, or 15,000 with the longest journal names.
+    ///   Beyond that limit, the positions with the oldest records are dropped, with a log message.
+    ///   The actor continues from its confirmed offset, and may receive a record again whose
+    ///   confirmation was lost.
+    /// - Positions written by transactions are never dropped, so they grow without bound. Accept
+    ///   records for such an actor only from peers that you trust with its store.
+    /// - A position includes the last 1,024 ranges of parked records that the actor has skipped.
+    ///   Older parked records count as handled after `remove_follower` or a restore.
+    ///
+    /// PostgreSQL does not record which parked records a follower has skipped. If the database
+    /// holds the actor's transactions, or is its offset store and the node has restarted, parked
+    /// records count as handled after `remove_follower` or a restore of the journal. In that case,
+    /// save the output of [`parked`](Journal::parked) first, and append the records again.
     pub fn offset_store(self, store: &Store) -> Self {
         let store = store.clone();
         self.before_opening(move |node| {
@@ -397,6 +428,28 @@ impl<M: RemoteMessage> Journal<M> {
     /// Order is preserved only as far as concurrent processing allows. After a crash, more records
     /// may be redelivered than with a single [follower](Self::follow). The handlers must be
     /// idempotent, and cannot use [`Transaction::handled`].
+    ///
+    /// # Scheduling
+    ///
+    /// Idle workers receive the next records in turn, and fast workers receive batches.
+    ///
+    /// - **Slow worker.** After 0.5 s, a worker finishes its current record and returns the rest of
+    ///   its batch. If a worker hangs, or its supervisor keeps failing to restart the worker, its
+    ///   records wait.
+    /// - **Failing records.** When both new and failed records are waiting, each class gets half of
+    ///   the workers' time. Once 4,096 failed records or 4 MiB are waiting, new records wait until
+    ///   some are handled or parked.
+    /// - **Failing worker.** A worker that fails eight new records in a row backs off for 0.1 s
+    ///   after each failure, and receives the newest records until it succeeds. If other workers
+    ///   are making progress, the log and `explain` name the failing worker, and also any worker
+    ///   that does not accept the record type.
+    /// - **Last attempt.** With `max_attempts` of two or more, a record's last attempt waits for a
+    ///   healthier worker that has not yet tried the record, unless such workers are unreachable or
+    ///   have been busy with the same records for a minute.
+    /// - **Panics.** A worker that panics backs off for 0.1 s. By default, a kameo supervisor gives
+    ///   up after five restarts in quick succession. If a singleton of another framework stops
+    ///   itself, the record in its mailbox uses up an attempt, so set `max_attempts` to at least
+    ///   two.
     pub fn share(&self, group: &Group) -> FollowerBuilder {
         self.follow_builder(Target::Group(group.clone()))
     }
@@ -453,6 +506,9 @@ impl<M> Journal<M> {
     /// With a shared store, the result is the last record that this node has seen. Other nodes may
     /// have appended [newer](Self::newest) records.
     ///
+    /// Up to 1,024 closed journals of a shared store stay cached. If you open any other journal of
+    /// such a store, the result is 0 until the first read or write.
+    ///
     /// # Errors
     ///
     /// The signature allows a [`StoreError`], but the number comes from a cache, so this method
@@ -496,6 +552,10 @@ impl<M> Journal<M> {
     /// Records are no longer [retained](Retention::UntilConfirmed) for the follower. If the
     /// follower is started again, it receives all records, except for those that its node's
     /// [offset store](NodeBuilder::offset_store) marks as handled.
+    ///
+    /// A running actor still handles the records that its node has already received. A follower
+    /// that is started again also receives its parked records again, within the limits of its
+    /// offset store.
     ///
     /// # Errors
     ///

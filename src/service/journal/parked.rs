@@ -92,6 +92,10 @@ impl<M> Journal<M> {
     /// The retries are interleaved with new records. A record that fails again is parked again.
     /// After a crash during a retry, the follower may receive the record once more.
     ///
+    /// Each record gets a single attempt, and counts as waiting until then. A group spreads the
+    /// attempts over all its workers. A record is also parked again if the connection to the
+    /// actor's node breaks. Only the first parking of a record produces a dead letter.
+    ///
     /// ```no_run
     /// # use tellwire::journal::Journal;
     /// # async fn start(photos: Journal<String>) -> Result<(), Box<dyn std::error::Error>> {

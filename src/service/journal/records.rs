@@ -21,6 +21,10 @@ pub struct Record<M> {
     pub number: u64,
     /// The time of the append, according to the writer's clock. The time is always later than that
     /// of the same writer's previous record.
+    ///
+    /// If the clock is set back, the times continue from the last record, advancing by up to a
+    /// second at each start of the program, and the log reports the fact. After a clock was ahead,
+    /// the times stay ahead until real time catches up.
     pub time: SystemTime,
     /// The message.
     pub message: M,

@@ -18,6 +18,9 @@ use crate::store::{EncodedState, Store, StoreError, Version};
 /// at its next message. An active entity keeps the old state in memory until passivation or its
 /// next write. That write is refused, the message fails, and the entity restarts from the store.
 ///
+/// If you edit the column `state` of `tellwire.entities` with SQL instead, set the column `hashes`
+/// to `NULL`, which also removes the state's layout.
+///
 /// ```no_run
 /// # use tellwire::Store;
 /// # async fn repair(store: Store) -> Result<(), Box<dyn std::error::Error>> {

@@ -8,6 +8,13 @@
 //!
 //! Every change is a [`WriteOp`]. Services never ask which backend they have: where backends really
 //! differ, a service checks the [`Capabilities`].
+//!
+//! The folders `redb/` and `postgres/` both have `entities/`, `log/`, `offsets/`, `sync/`,
+//! `transfer/`, `writer/` and `schema/`, so the two halves of a rule are in folders of the same
+//! name.
+//!
+//! A build with the feature `entities` but without `store` has this interface, and no way to open a
+//! store.
 
 mod entities;
 mod journals;
@@ -37,12 +44,15 @@ use crate::lease::{Attempt, Lease, LeaseError};
 /// The ways in which backends differ. The default describes a file.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Capabilities {
-    /// Several processes use the store at the same time. The store then has leases, its
-    /// [cache](JournalCache) may be outdated, and positions are read on demand and have no gaps.
+    /// Several processes use the store at the same time. The store then has leases, which kinds and
+    /// followers need, and its [cache](JournalCache) may be outdated. Positions are keyed by node,
+    /// are read on demand, and have no gaps.
     pub(crate) is_shared: bool,
-    /// A failover may lose acknowledged writes while this process keeps running.
+    /// A failover may lose acknowledged writes while this process keeps running. Readers and
+    /// transactions then check that their last record still exists.
     pub(crate) may_lose_commits: bool,
-    /// The store has a clock, which decides when stored messages are due.
+    /// The store has a clock, which decides when stored messages are due. A host estimates that
+    /// clock, and suspends timed messages if its own clock differs.
     pub(crate) has_clock: bool,
 }
 

@@ -6,6 +6,9 @@
 //!
 //! The database has PostgreSQL's capabilities and rules, so services take the same paths as in
 //! production. The conformance tests compare the two.
+//!
+//! The simulation executes no SQL, and neither the batching nor the retries of the PostgreSQL
+//! writer. A failover or a restore returns the tables and the leases to a checkpoint.
 
 mod connection;
 mod directory;

@@ -1,8 +1,19 @@
 //! Runs the same random operations against each backend and a real PostgreSQL server, and compares
 //! the results. `TELLWIRE_SEEDS` runs more sequences.
 //!
-//! A simulation executes no SQL, so its findings hold for PostgreSQL only if the two agree.
-//! `docs/internals/storage.md` lists the differences that remain, which [`Rules`] avoids.
+//! A simulation executes no SQL, so its findings hold for PostgreSQL only if the two agree. A file
+//! and PostgreSQL differ in the following ways, which [`Rules`] avoids. The simulated database
+//! follows PostgreSQL in the first four.
+//!
+//! - PostgreSQL ignores a late write: a confirmation that would move a follower back or revive it,
+//!   progress on a lost record, an older snapshot, or a position whose earlier commits were lost.
+//! - PostgreSQL stores the followers of a journal that has no records.
+//! - All records of a database are in one term, unless they were copied from a file.
+//! - PostgreSQL replaces the time 0 of a new post with its own time.
+//! - In PostgreSQL, a refused first append still gives a journal its type, and the followers of a
+//!   deleted journal can still write their offsets.
+//! - PostgreSQL applies retention and trims positions in the background, and assigns the IDs of
+//!   concurrent commits in any order.
 
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 

@@ -90,6 +90,34 @@ impl Store {
     /// No node may use either store: neither handle may have a clone, and no other process may be
     /// connected. Nodes, journals and transactions hold clones, so drop them first.
     ///
+    /// Another process is recognized by the advisory lock that its connections hold, by its
+    /// application name, or by a last statement that called a tellwire function. The copy
+    /// [warns](CopyReport::warnings) if PostgreSQL hides the statements of some other session, or
+    /// if the source is a standby. A disconnected node goes unnoticed unless it returns during the
+    /// copy.
+    ///
+    /// The copy holds one batch of 1 MiB in memory. Each file adds its usual cache: up to 64 MiB of
+    /// pages, and the metadata of all journals and positions.
+    ///
+    /// # Between a file and a database
+    ///
+    /// Files and databases track the progress of followers differently. A *position* is the last
+    /// record that an actor has handled, among the records that one run of a program has appended
+    /// to a journal.
+    ///
+    /// - A database also keys a position by node or follower name. The first node that uses the
+    ///   database as its `offset_store` and receives records for the actor adopts the file's
+    ///   positions. A file receives the furthest position of each actor path.
+    /// - In a database that has received a copy of a file, each read for a follower costs one more
+    ///   query.
+    /// - Only a file knows which parked records a position has skipped, and has the marks by which
+    ///   retention dates records with wrong timestamps. A copy into a database drops both.
+    /// - Only a database stores the followers of a journal without records. A copy into a file
+    ///   drops them.
+    ///
+    /// Leases, the directory of nodes, the outcomes of recent calls and clock samples are never
+    /// copied.
+    ///
     /// # Cancel safety
     ///
     /// If the future is dropped, the process ends or the copy fails, the destination is either

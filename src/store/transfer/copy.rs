@@ -1,4 +1,14 @@
 //! The steps of a copy, which are the same for all pairs of backends.
+//!
+//! 1. Check that both stores are unused, and that the destination is empty or unfinished.
+//! 2. Set the destination's format version to `UNFINISHED_VERSION`, which every release refuses,
+//!    and discard the rows of an earlier attempt.
+//! 3. Copy a snapshot of the source in batches. A database receives all rows in one transaction,
+//!    and a file commits every 128 MiB. Secondary tables are derived from the rows.
+//! 4. Read the destination back, and compare each table's row count and sum of row hashes.
+//! 5. Check that the source is still unused and unchanged.
+//! 6. In one commit, set the store ID, the last ID of a stored message, and the real format
+//!    version. Idempotency tokens depend on both IDs, so the copy must keep them.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};

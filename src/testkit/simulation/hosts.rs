@@ -1,4 +1,8 @@
 //! The hosts of a run, and the supervisor that starts, stops and kills their processes.
+//!
+//! The tasks of a host belong to a `Process`. A kill drops the tasks without another poll, so a
+//! crashed host releases no lease and runs no hook. Writes to the database run in tasks of their
+//! own, and arrive in order.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};

@@ -2,6 +2,8 @@
 //!
 //! A node that has lost most of its fellow members waits for them, even if they are gone for good.
 //! The application cannot change that, so by default its test does not fail for it.
+//!
+//! Only a cluster without a lease backend needs this help.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

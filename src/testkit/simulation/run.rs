@@ -1,4 +1,12 @@
 //! Executes a scenario, and shrinks the scenario of a failure.
+//!
+//! 1. A run without events measures the test's duration and its number of commits.
+//! 2. The seed chooses a subset of the kinds of events, and up to eight events (`generator`).
+//! 3. Each event starts at a time, at a commit, or after a change of the membership (`triggers`).
+//! 4. The event kills or pauses processes, changes links, or runs a deploy (`events`,
+//!    `disruptions`, `operations`). It may instead change the database (`database_events`) or start
+//!    an outsider (`outsiders`).
+//! 5. After a failure, the seed runs again, and then once without each event.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;

@@ -105,6 +105,9 @@ impl World {
     /// [time limit](super::Simulation::time_limit), towards which that wait does not count. They
     /// then skip ahead while the task hangs, for example to a deadline that cancels the task.
     pub async fn advance(&self, duration: Duration) {
+        // Only the wall clocks move. A jump of the monotonic clock would look like a pause of all
+        // processes, and would expire every lease and link. The expiry of stored replies sleeps on
+        // a `Ticker`, for which skipped time counts, and this method waits for that work.
         let State { clock, advancing, simulation, .. } = &*self.state;
         let _turn = advancing.lock().await;
         self.state.report(format_args!("the test advances the clocks by {}", Seconds(duration)));

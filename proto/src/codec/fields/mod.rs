@@ -1,10 +1,25 @@
 //! Checks for unknown and missing fields in JSON, MessagePack and CBOR, which have no layouts.
 //!
-//! The guard notices whether a type has skipped a value, or has buffered one, as serde does for
-//! tagged enums and `flatten`. Only then is the decoded value encoded again and compared with the
-//! input. The fields that differ are probed: the input is changed in that field and decoded again.
-//! One field of each shape is probed, in a short copy of the input. The work is limited, and a
-//! value that needs more is refused.
+//! serde skips a field that a type does not know, and fills a missing field with its default. This
+//! check keeps both from losing data unnoticed. The documentation of `remote_messages!` defines the
+//! terms, and lists what is refused.
+//!
+//! 1. While the value is decoded, the guard notes whether the type skips a part or buffers one, as
+//!    serde does for tagged enums, `flatten` and `serde_json::Value`. If the type does neither, the
+//!    check ends.
+//! 2. The decoded value is encoded again and compared with the input. If the output has all of the
+//!    input's fields, the check ends. A field that the type writes but does not read therefore
+//!    passes.
+//! 3. A field that differs is *probed*: a copy of the input is changed in that field, and decoded
+//!    again. One field of each shape is probed, in a short copy of the input.
+//!
+//! The work is limited, and a value that needs more is refused. For a follower's records, and for
+//! messages of which only the writer declares `evolve`, the check precedes decoding, and costs one
+//! more decoding.
+//!
+//! Results are not kept from one value to the next. Validators and untagged enums make a result
+//! depend on the content, so one peer's message could otherwise decide how another peer's message
+//! is read.
 
 mod diff;
 mod inspect;

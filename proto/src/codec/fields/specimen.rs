@@ -2,6 +2,8 @@
 //!
 //! A probe decodes a whole document. A specimen omits the elements that no probe concerns, so the
 //! cost of a probe does not depend on the length of a list.
+//!
+//! If the type refuses the specimen, the probes use the whole value.
 
 use super::diff::{MAX_DEPTH, scan_budget};
 use super::shapes::Marks;

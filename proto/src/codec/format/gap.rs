@@ -1,4 +1,15 @@
 //! Gaps: the parts of a type in which neither a layout nor a hash would reveal a change.
+//!
+//! A bincode type with an opaque part, or without a layout, is refused unless it declares
+//! `by_position`. With that option, these rules apply:
+//!
+//! - A value that needs a conversion and contains an opaque part is refused. So is such a value
+//!   with another schema hash, unless `earlier` lists that hash. Otherwise, a writer's opaque part
+//!   matches any layout, because the reader may have a better tracer.
+//! - A type without a layout is decoded as it is. If it declares `evolve`, its values can be
+//!   neither stored nor read.
+//! - A build with `panic = "abort"` does not trace the type, whose code may unwrap the tracer's
+//!   deliberate error, unless either build declares `evolve`, or the type declares `earlier`.
 
 use std::fmt;
 

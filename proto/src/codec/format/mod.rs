@@ -1,14 +1,7 @@
 //! Formats: the text that tells a reader how a value was written.
 //!
-//! A format is a wire name, followed by words that are separated by spaces:
-//!
-//! | Word | Meaning |
-//! |---|---|
-//! | 16 hexadecimal digits, directly after the wire name | The schema hash |
-//! | `~<hash>=<text>` | The layout. A store keeps the text separately. An empty text was too long for its message. |
-//! | `!exact` | The writer asks readers never to match a name by its position. |
-//! | `!evolve` | The writer has declared `evolve`. |
-//! | Another wire name | A part of a composite, to which the following words belong |
+//! A format is a wire name, followed by words that give the schema hash, the layout and the
+//! writer's declarations. `docs/internals/compatibility.md` lists the words.
 //!
 //! ```text
 //! bincode:bank.v1.Account 0000000000001111 ~5d0c6e0f3b7a9c21=struct(cents:u64) !exact
@@ -16,7 +9,7 @@
 //! ```
 //!
 //! A format describes one value, never a type or a journal as a whole, so a wrong program can mark
-//! only what it wrote. Every release skips the words that it does not know.
+//! only what it wrote.
 
 #[cfg(feature = "json")]
 mod by_name;

@@ -1,4 +1,19 @@
 //! Decides how a value of a given format is read: unchanged, after a conversion, or not at all.
+//!
+//! A reader compares the schema hashes first, unless either build declares `evolve` and both
+//! layouts are known. The reader then decides once for each pair of layouts. If the layouts are
+//! equal, or if nothing has moved and corresponding parts have the same encoding, the bytes are
+//! decoded as they are. Appended variants and most wider integers thus need no conversion.
+//! Otherwise, the reader converts the bytes into its own layout, and then uses the ordinary
+//! decoder.
+//!
+//! If a value has no layout, `earlier` supplies the layout, unless the value's schema hash or
+//! layout hash contradicts it. Otherwise the value is decoded as it is, or refused if it is a
+//! stored or shared value of a type with `evolve`.
+//!
+//! A value without the word `!exact` keeps the reading of plain bincode in some cases where a newer
+//! value is refused. `docs/reference/messages.md` lists those cases under "Values from earlier
+//! builds".
 
 use super::FieldCheck;
 use super::cache::{self, Ignored, InvalidLayout};

@@ -1,8 +1,25 @@
 //! The checked writer, which refuses a value that its own type would read as another value.
 //!
-//! A disagreement between a value and its layout is often harmless, so the writer then decodes its
-//! output, and compares both values. Comparing their bytes would not do, because a misread value
-//! can encode to the same bytes.
+//! A layout comes from `Deserialize`, and `Serialize` can disagree with it. For example, serde
+//! counts a variant with `#[serde(skip)]` when it writes, but not when it reads. The checked writer
+//! therefore walks the layout, and compares each name, variant index and kind of value. Names that
+//! differ only as `rename_all` spells them agree. An omitted field and any content of an opaque
+//! part disagree.
+//!
+//! A disagreement is often harmless, so the writer then decodes its output, and compares digests of
+//! the names and contents of both values. Comparing their bytes would not do, because a misread
+//! value can encode to the same bytes. The digests ignore the order within lists and maps, because
+//! serde writes a set as a list. If only opaque parts disagree, the digests leave out the scalars
+//! of the other parts. An error gives the path of the disagreement, but never a value.
+//!
+//! The writer refuses an output that decodes to another value, has a variant at the wrong index, or
+//! is nested more than 128 levels deep. On a link, the writer also refuses an output that cannot be
+//! decoded. A store, a handoff, `ask_once` and shared state leave that case to the check of stored
+//! values. A store keeps a record or a shared value that its own type cannot decode, and reports
+//! the field, because another program may have a type that reads the value.
+//!
+//! A composite is checked part by part, in the version that is written. Codecs other than bincode
+//! are not checked.
 
 #[cfg(test)]
 mod tests;

@@ -3,6 +3,12 @@
 //! A field can be kept if only struct fields lead to it, because every value of the state then has
 //! exactly one place for it. The field is written behind the known fields of its struct, and the
 //! value's layout is extended in the same way.
+//!
+//! A field inside a list, map, tuple, option or enum is not kept. After a handler has changed the
+//! container, tellwire would have to guess which element each field belongs to.
+//!
+//! Handoffs, rolled-back turns and `update` preserve the kept fields, whereas `replace`, `forget`
+//! and `purge` drop them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

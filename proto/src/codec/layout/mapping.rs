@@ -2,6 +2,13 @@
 //!
 //! A mapping is computed once for a pair of layouts. A difference that cannot be converted becomes
 //! a step that refuses, so that only the values which contain the difference fail.
+//!
+//! Two fields or variants match if they share a name or an alias. A position alone is no match,
+//! because a member may have been replaced, and an alias that names two members is refused. A
+//! missing field takes its serde default, and a number converts only if the result is exact. A `T`
+//! is read as `Some`, and a `Some` as its content. A change from `bool` to an enum or from `Option`
+//! to `Vec` is refused, although the bytes agree. An error gives the path of the difference, but
+//! never a value.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

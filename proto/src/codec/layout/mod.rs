@@ -27,6 +27,22 @@
 //!
 //! A writer's layout is untrusted input. Its size and depth are limited, and the work of every step
 //! is proportional to the size of its input.
+//!
+//! # Design
+//!
+//! - **No rule depends on which build is newer.** Either build's `evolve` applies to both, so the
+//!   declaration can be deployed together with the first change, and a rollback needs no further
+//!   rules.
+//! - **Payloads, wire names and schema hashes do not depend on layouts,** so stored values need no
+//!   migration.
+//! - **The sender describes, and the receiver converts.** A tell therefore carries no layout, and
+//!   does not wait for the peer's list of types. A queued tell stays valid if another build
+//!   replaces the peer. The sender's type need not be registered. An older version that
+//!   `until understood` sends has the `evolve` of its own registration.
+//! - **A conversion produces bytes instead of a value.** Custom sinks, `ask_encoded` and other
+//!   untyped readers therefore get bytes in the node's own layout. Likewise, `tell_encoded` and
+//!   other untyped sends are described by the type that the node has registered for the wire name.
+//!   A conversion runs on the link's task, even for a large message.
 
 mod check;
 mod compare;

@@ -348,4 +348,7 @@ impl<'a, 'de> Rewriter<'a, 'de> {
 const VALUES_PER_BYTE: usize = 16;
 const MIN_VALUES: usize = 16 * 1024;
 /// How many times as large as its input a value may become through the defaults of added fields.
+///
+/// A conversion has the decoding budget of an input that much longer: 4 MiB of memory plus 512
+/// bytes for each byte.
 const GROWTH: usize = 8;

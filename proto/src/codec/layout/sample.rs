@@ -5,6 +5,15 @@
 //!
 //! serde does not tell a writer when `skip_serializing_if` omits an element of a tuple. Each sample
 //! is therefore repeated with each such element empty.
+//!
+//! Stored values always use the checked writer, and a link decides once for each type. If all
+//! samples come back unchanged, the link uses the plain writer, and checks only a value that omits
+//! a field. Unlike tracing, sampling runs the type's validators and its `Serialize`.
+//!
+//! A link uses the checked writer for a type that is recursive or partly opaque, or whose validator
+//! rejects every sample. A build with `panic = "abort"` makes no samples, and checks every type
+//! that has a layout. A type without a layout gets the plain writer, which refuses a value that
+//! omits a field if the output decodes to another value.
 
 use super::probe::{BYTE_STRINGS, TEXTS};
 use super::scalar::{Scalar, Value, write};

@@ -1,17 +1,8 @@
 //! The text form of a layout. Stores keep this text, so the grammar can only be extended.
 //!
-//! ```text
-//! layout  = scalar | "#" number
-//!         | "option(" layout ")" | "seq(" layout ")" | "map(" layout "," layout ")"
-//!         | "tuple(" list of layout ")" | "struct(" list of member ")" | "enum(" list of member ")"
-//! member  = name { "|" name } [ ":" layout ]
-//! scalar  = "unit" | "bool" | "u8" … "u128" | "i8" … "i128" | "f32" | "f64" | "char" | "str"
-//!         | "bytes" | "opaque"
-//! ```
-//!
-//! An example is `struct(id:u64,status:enum(Open,Paid:u32),parts:seq(#0))`. Lists are separated by
-//! commas, and a member without a layout is a unit. `#n` repeats an earlier container, counting the
-//! opening parentheses from 0. In a name, every byte outside `[A-Za-z0-9_.-]` is written as `%xx`.
+//! `docs/internals/compatibility.md` has the grammar. An example is
+//! `struct(id:u64,status:enum(Open,Paid:u32),parts:seq(#0))`, in which `#0` repeats the outer
+//! struct.
 
 use std::fmt::Write as _;
 

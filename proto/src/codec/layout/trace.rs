@@ -1,7 +1,19 @@
 //! The tracer, which finds the layout of a type by calling its `Deserialize` repeatedly.
 //!
-//! Each call is a [probe](super::probe). If a type accepts no sample, the later elements of its
-//! tuple are opaque.
+//! A node traces its registered types when it starts, and any other type at its first use. Each
+//! call is a [probe](super::probe). A part that no probe can reach is *opaque*, such as a tuple
+//! element after a type that rejects every sample. A type has no layout if a probe panics, if the
+//! whole type is opaque, or if the probes or the layout exceed a limit.
+//!
+//! # Basic layouts
+//!
+//! The released version has fewer samples, and finds only a type's *basic layout*. For
+//! `(Weekday, u8)`, the basic layout is `tuple(str,opaque)`. With `evolve` and without a schema
+//! hash, that version refuses a writer's layout that describes one of its opaque parts.
+//!
+//! The tracer therefore starts with the samples of the released version, and traces the type again
+//! with all samples if a part is opaque. If the two layouts differ, the format has both, so an
+//! unchanged type stays readable during an upgrade and after a rollback.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -80,10 +92,7 @@ impl Traced {
         self.hash
     }
 
-    /// Returns the hash and the text of the *basic layout*, if that layout has more opaque parts.
-    ///
-    /// The released version traces only the basic layout. With `evolve`, that version refuses a
-    /// layout that describes one of its opaque parts, so a format has both layouts.
+    /// Returns the hash and the text of the basic layout, if that layout has more opaque parts.
     pub(in crate::codec) fn basic(&self) -> Option<(u64, &str)> {
         self.basic.as_ref().map(|(hash, text)| (*hash, text.as_str()))
     }

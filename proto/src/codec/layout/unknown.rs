@@ -1,5 +1,25 @@
 //! The rules for fields and variants that a reader does not know. A conversion and its prediction
 //! both follow them.
+//!
+//! Without `evolve`, every unknown field is refused. With `evolve` in either build, the treatment
+//! depends on where the field is:
+//!
+//! | An unknown field in | Is |
+//! |---|---|
+//! | A message, reply, record or shared value | Skipped |
+//! | An entity's state or row, if only struct fields lead to the field | Kept |
+//! | A list, map, tuple, option or enum of a state, or a state of an older version | Refused |
+//! | A struct that also lacks a field | Refused, because it may be a rename |
+//! | A struct, if another struct lacks a field of that name | Refused, because it may have moved |
+//! | A map's key | Refused, because different keys could become equal |
+//!
+//! A field that `ignore` lists is always skipped, and the setting `entity.ignore` adds to that list
+//! for states and rows.
+//!
+//! An unknown variant is refused, unless the enum has a variant with `#[serde(other)]`. With
+//! `evolve`, that variant takes any unknown variant, except in an entity's state, whose next commit
+//! would delete the original. Without `evolve`, it takes only a variant without content, as in
+//! plain bincode. It never applies to a fold's snapshot.
 
 use std::borrow::Cow;
 

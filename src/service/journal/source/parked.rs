@@ -1,5 +1,8 @@
 //! Parking and retrying: parks records that have exhausted their attempts, and redelivers parked
 //! records on request.
+//!
+//! A retried record lies before a single follower's position, so `Transaction::handled` stores a
+//! separate position for that one record.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

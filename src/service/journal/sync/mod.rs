@@ -137,6 +137,23 @@ impl<M: RemoteMessage> Journal<M> {
     /// records that it lacks. The sync fails if the journal has the policy
     /// [`UntilConfirmed`](super::Retention::UntilConfirmed).
     ///
+    /// Records from the same writer always keep their order. A copied or restored store continues
+    /// as a new writer, and gets back the records that the store had previously synced to others.
+    ///
+    /// A node cannot pass on records that its retention has already deleted. The sync succeeds
+    /// without those records, and both nodes log the count. The serving node does so when a later
+    /// record of the same writer arrives.
+    ///
+    /// Either store may be in PostgreSQL. For a hub of several nodes, call
+    /// [`open_to`](Self::open_to) on each node, and sync with any of them. Records lost in a
+    /// database failover come back from the sites, after the records appended in the meantime.
+    ///
+    /// A sync adds the follower `fold (sync)` to the journal in both stores. That follower never
+    /// confirms a record, and `set_retention` refuses `UntilConfirmed` while the follower exists.
+    /// Once a journal is no longer synced, pass that name to `remove_follower`.
+    ///
+    /// Both nodes need the `store` feature. If both have `lz4`, records are compressed in transit.
+    ///
     /// ```standalone_crate
     /// # use tellwire::Node;
     /// # use tellwire::node::Peers;
@@ -166,6 +183,9 @@ impl SyncBuilder {
     ///
     /// If the limit ends the sync, [`SyncReport::is_exhausted`] is `true`, and the next sync
     /// resumes from there.
+    ///
+    /// The limit includes framing, but not the overhead of TCP and TLS. If not even one record
+    /// fits, [`SyncError::Budget`] states the required size.
     pub fn max_bytes(mut self, bytes: u64) -> Self {
         self.session.max_bytes = Some(bytes);
         self

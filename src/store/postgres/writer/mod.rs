@@ -12,6 +12,11 @@
 //! connection's buffered data when the network recovers. The writer therefore revokes an abandoned
 //! call on the server before sending the next call. Otherwise an old entity state could overwrite a
 //! newer state.
+//!
+//! A call runs the function `write_7`, which evaluates all conditions of a write before it applies
+//! any step. A write that is refused because its shard has a new owner therefore leaves neither
+//! events nor posts behind. The server skips such a write instead of raising an error, so the other
+//! writes are unaffected, and the batch needs no savepoint and no second attempt.
 
 pub(super) mod batch;
 pub(super) mod calls;

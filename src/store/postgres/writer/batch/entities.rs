@@ -1,4 +1,7 @@
 //! The part of a batch that concerns entity states and shard epochs: `entities_3` in `writes.sql`.
+//!
+//! All states in a call share one statement that locks and checks them, and one statement each for
+//! inserts, updates and deletions.
 
 use std::sync::Arc;
 
