@@ -1,7 +1,7 @@
 //! How soon a cluster with a database URL serves again, in virtual time and with default settings.
 //!
 //! `cargo test --all-features --test durable recovery:: -- --nocapture` prints the times for the
-//! table in `docs/guides/failover.md`.
+//! table in `docs/reference/performance.md`.
 
 use std::time::Duration;
 

@@ -237,7 +237,6 @@ impl LedgerFixture {
 }
 
 /// Guarantee: record-delivery.
-///
 /// Guarantee: record-effect-once.
 #[tokio::test]
 async fn transaction_is_not_repeated_after_both_nodes_crash() {

@@ -1,5 +1,5 @@
 //! Operator commands (leave, restart, join and down) before, during and after partitions. The
-//! consequences must not exceed those documented in `docs/internals/membership.md`.
+//! consequences must not exceed those documented for `Cluster::join` and `Cluster::down`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
