@@ -1,5 +1,8 @@
 //! Runs work that spans days under long outages and clock steps: stored replies that expire, a
 //! daily schedule, and a task that exceeds its `turn_timeout`.
+//!
+//! The test checks that a clock step deletes no stored reply, that replies expire, that the
+//! schedule skips no day, and that the task gets an outcome.
 
 use std::time::{Duration, SystemTime};
 

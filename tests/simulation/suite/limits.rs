@@ -1,4 +1,7 @@
 //! The limits of tasks, as a provider sees them that knows nothing of shards and rows.
+//!
+//! The test starts, cancels and erases the limited tasks of three tenants. A fake provider records
+//! each step of each attempt, and checks the concurrency and the rate from those records alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

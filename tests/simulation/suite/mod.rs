@@ -5,6 +5,20 @@
 //! | `TELLWIRE_SEEDS=5000`, `TELLWIRE_SEED=17` | Selects the seeds |
 //! | `TELLWIRE_PROPERTY=healing` | Fails on this property alone |
 //! | `TELLWIRE_LOG=info` | Prints the log of each seed |
+//!
+//! The application has in-memory and persistent entities, posts, reminders, schedules, deletion, a
+//! follower, singletons, groups, streams and a client. It runs on one to seven hosts, with and
+//! without a lease backend, and without an operator. Some properties hold only under one group of
+//! events. For example, only ordinary operations such as deploys must lose no tell. Successive
+//! seeds therefore use different groups.
+//!
+//! `calendar`, `campaigns` and `outages` are separate applications. The other modules add a feature
+//! and its checks to the main application.
+//!
+//! Only `campaigns` deploys changed types. The suite does not use shared state, death watch or
+//! cron. No index is retired, and each index build fits into one page. The suite does not replace
+//! `tests/durable/sharding/simulation.rs`, which aims faults at the steps of a handoff and accounts
+//! for every tell, or the random test of entities without a roster.
 
 mod application;
 mod billing;

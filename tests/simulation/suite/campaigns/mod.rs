@@ -4,6 +4,9 @@
 //! Each run of a handler puts a unique number into its row, reply, update and task. The rows of a
 //! campaign therefore name exactly the committed runs, and the checks compare everything else with
 //! the rows.
+//!
+//! The cluster is formed through the database. Each deploy and the rollback begin during an
+//! overload, under random faults.
 
 mod application;
 mod history;

@@ -1,5 +1,10 @@
 //! Runs a small application under lasting faults, outsiders and lost commits, and checks what must
 //! hold while those faults last. The variables of the [suite](super) apply.
+//!
+//! The application has only the accounts, counters, singletons and follower, on two to six hosts
+//! with a lease backend. Besides `Exclusivity`, `OneCluster` and `Progress`, a run checks
+//! `Liveness`, `Precedence` and `Independence`. `Liveness` applies after a fault has lasted for two
+//! minutes, and lapses once an outsider has had the database to itself for 6 s.
 
 mod checks;
 

@@ -2,6 +2,9 @@
 //!
 //! Each run of an operation's handler gets a unique [`Turn`], which appears in the state, the reply
 //! and the effects. The checks can thus tell the committed run from a run that was rolled back.
+//!
+//! Each attempt of a task must receive the token in its `TaskId`. After the faults have ended, a
+//! repeat must resolve each `Unknown`.
 
 pub(super) mod application;
 pub(super) mod properties;

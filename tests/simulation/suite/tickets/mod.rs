@@ -2,6 +2,9 @@
 //!
 //! The state of a ticket is the list of its writes, and each run of a handler or an update adds a
 //! unique write. Until a purge, each committed state is therefore a prefix of all later states.
+//!
+//! An edit must take effect at most once, and never after an error other than `Unknown`. A turn
+//! that exceeds `max_state_bytes` must change nothing.
 
 pub(super) mod application;
 pub(super) mod properties;

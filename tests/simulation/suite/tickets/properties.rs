@@ -1,4 +1,7 @@
 //! Compares the final states of the tickets with the indexes, the observers and the edits.
+//!
+//! With `TELLWIRE_LOG=info`, each run logs how often it has produced each rare case, such as an
+//! update that races with a turn, as `tickets checked`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
