@@ -222,7 +222,9 @@ impl Context {
 
     /// Takes the reply handle, in order to reply later or from another task.
     ///
-    /// In a turn, a reply through the returned handle also waits for the commit.
+    /// In a turn, a reply through the returned handle also waits for the commit, even if another
+    /// task sends the reply. A handle that is used during a later turn waits for that turn's commit
+    /// too. [`ReplyTo::fail`] does not wait.
     pub fn take_reply(&mut self) -> Option<ReplyTo> {
         self.reply.take()
     }
@@ -232,7 +234,9 @@ impl Context {
     ///
     /// In a turn, the reply is sent after the commit. If the commit fails, the reply is discarded:
     /// an ask fails, and a tell becomes a dead letter. A reply to a reminder, a post or a tell
-    /// without a sender is discarded without an error, so that it does not roll the turn back.
+    /// without a sender is discarded without an error, so that it does not roll the turn back. If
+    /// the outbox refuses the reply to a tell after the commit, that tell becomes a dead letter
+    /// with `OutboxFull`.
     ///
     /// # Errors
     /// Returns [`ReplyError`] if the reply has no recipient or cannot be sent. A waiting caller is
@@ -297,8 +301,8 @@ impl Context {
     /// the sender, because a peer does not accept a sender on a third node.
     ///
     /// In a turn, the message is sent after the commit, and discarded if the turn or its commit
-    /// fails. If the outbox refuses the message after the commit, an ask fails and a tell becomes a
-    /// dead letter.
+    /// fails. If the outbox refuses the message after the commit, an ask fails with `NoReply`, and
+    /// a tell becomes a dead letter with `OutboxFull`.
     ///
     /// # Errors
     /// Returns `AskError` if the message was not sent. A waiting caller is then notified
@@ -378,6 +382,9 @@ impl Context {
 
     /// Stops the actor after the current message. Messages that remain in the mailbox become dead
     /// letters.
+    ///
+    /// The queued messages of an entity go to a new instance instead, which starts from the stored
+    /// or the initial state.
     pub fn stop(&mut self) {
         self.is_stopping = true;
     }

@@ -81,7 +81,8 @@ pub enum EffectError {
     #[error("the current message is not the continuation of a request or a task")]
     NoOutcome,
     /// A task has started a task or a request, and could never receive the outcome. If the attempt
-    /// fails, the task gives up without a retry.
+    /// fails, the task gives up without a retry. If an older node has accepted such a call, the
+    /// outcome is parked.
     #[error(
         "a task cannot start a task or a request, because it receives no outcome; start the next \
          step from the entity's continuation, or use `post`"

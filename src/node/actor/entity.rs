@@ -31,6 +31,15 @@ pub struct EntityId {
     pub key: Arc<str>,
     /// The epoch of the shard's placement on this node, which is higher than all earlier epochs of
     /// the shard. Use the epoch as a fencing token for the entity's external effects.
+    ///
+    /// Without a roster, an entity does not wait for a manually downed member to stop itself,
+    /// unlike a singleton.
+    ///
+    /// When two clusters merge, a shard of the surviving cluster may have a lower epoch than the
+    /// dissolved cluster has used, and a system that checks fencing tokens then rejects the shard's
+    /// writes. Such shards therefore move to another host, with their states, and get higher
+    /// epochs. This repair needs a node of the other cluster that joined without restarting. If
+    /// there is no such node, restart the hosts one at a time.
     pub number: u64,
 }
 
@@ -77,8 +86,10 @@ impl Context {
     /// Stops the entity after the current message, and deletes its state, its rows, its timers,
     /// its reminders, and the posts that it has sent to itself in earlier turns.
     ///
-    /// Posts from other senders remain, and start the entity again with its initial state. A turn
-    /// fails if it puts a row, sets a reminder or starts a timer after this call.
+    /// Posts from other senders and a declared schedule remain, and start the entity again with its
+    /// initial state. The deletion takes effect with the commit, so later reads in the same turn
+    /// still see the rows. A turn fails if it puts a row, sets a reminder or starts a timer after
+    /// this call.
     ///
     /// The state is deleted as the handler leaves it, including changes after this call. To start
     /// over, assign a new state instead of calling this method.

@@ -34,6 +34,12 @@ pub struct StoredMessage {
     pub attempt: u32,
     /// A number that is the same for all attempts, and different for each message and occurrence.
     /// Use it as an idempotency key for calls to external systems.
+    ///
+    /// When the handler of a stored message sends a post or sets a one-time reminder, the new
+    /// message's token is derived from the handled message's token, the new message's receiver, and
+    /// its position among the turn's posts to that receiver. For example, if a reminder posts a
+    /// charge, and the restore of a backup makes the reminder fire again, the second charge has the
+    /// same token as the first.
     pub token: u128,
 }
 

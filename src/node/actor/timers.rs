@@ -82,10 +82,15 @@ impl Context {
     /// The message has no sender. A timer fires only between two messages, and occurrences that
     /// pass while the actor is busy are coalesced into one message.
     ///
-    /// Timers live in memory, and end with their actor. The timers of an entity move with its
-    /// state and wake a persistent entity that was passivated, but are lost in a crash; use a
-    /// reminder for work that must happen. In a persistent entity, a change to a timer takes effect
-    /// with the commit of the turn.
+    /// Timers live in memory, and end with their actor. The timers of an entity move with its state
+    /// and wake a persistent entity that was passivated, but are lost in a crash; use a reminder
+    /// for work that must happen. In a persistent entity, a change to a timer takes effect with the
+    /// commit of the turn.
+    ///
+    /// The timers of a persistent entity survive [`stop`](Self::stop) and a panic, but not
+    /// `forget`. The timers of an in-memory entity end when its state is dropped. The message of a
+    /// due timer waits while the entity cannot be loaded. If the commit of that message's turn
+    /// fails, the message becomes a dead letter.
     ///
     /// # Examples
     ///

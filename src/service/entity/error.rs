@@ -109,6 +109,8 @@ pub enum EntitiesError {
         journal: String,
     },
     /// A schedule that was passed to `schedule` is invalid.
+    ///
+    /// The schedule does not recur, repeats a key, or has an invalid key or message.
     #[error("invalid schedule for the key `{key}` of entity kind `{kind}`: {reason}")]
     Schedule {
         /// The name of the kind.

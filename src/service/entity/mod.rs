@@ -12,6 +12,32 @@
 //! *hosts*, and each shard is owned by one host at a time. The two state machines in
 //! `tellwire_proto::entity` assign the shards and define the handoff protocol. This module drives
 //! the state machines and runs the entities.
+//!
+//! # Defining a kind
+//!
+//! - [`Node::entities_of`](crate::Node::entities_of) hosts a [`PersistentEntity`], which suits most
+//!   entities. [`Node::serve_entities`](crate::Node::serve_entities) hosts a protocol, and such a
+//!   kind persists, rolls back and commits in the same way.
+//! - [`Node::entities_with`](crate::Node::entities_with) hosts a state and a closure, for handlers
+//!   without dependencies.
+//! - [`Node::entities`](crate::Node::entities) hosts a custom actor whose state need not be kept,
+//!   such as a connection.
+//! - `adapter::entities` hosts existing actors of kameo, ractor or actix.
+//!
+//! In this table, *effects* are the events, posts and reminders that a turn commits together with
+//! the state.
+//!
+//! | | `PersistentEntity` | Closure | Custom actor | Other framework |
+//! |---|---|---|---|---|
+//! | A store keeps | State, effects | State, effects | Key, effects | Key |
+//! | A move keeps | State, timers | State, timers | **No fields or timers** | **No fields** |
+//! | An error rolls back | State, effects | State, effects | Effects, with a store | Nothing |
+//! | [Group commit](EntitiesBuilder::group_commit) | On | Optional | Optional | Off |
+//! | [Takeover](EntitiesBuilder::takes_over_quickly) | Quick | Quick | Quick | Slow |
+//!
+//! The first two need [`persist_in`](EntitiesBuilder::persist_in) or
+//! [`in_memory`](EntitiesBuilder::in_memory). For the other two, a store is optional, and is set
+//! with [`persist_keys_in`](EntitiesBuilder::persist_keys_in).
 
 // The folders are layers, and each imports only from those before it: `ids`, `error` and `pdu`,
 // `storage`, `runtime`, `routing`, `host`, `inspect`, `api`.

@@ -18,6 +18,10 @@ use crate::node::core::Core;
 pub(crate) type Fingerprint = u128;
 
 /// An ask whose reply is stored under an ID.
+///
+/// The owner does not compare the message of a repeat with the original message, because encodings
+/// vary between builds, and with the order of map entries. A caller can supply a fingerprint
+/// instead.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct AskOnce {
     pub(crate) id: String,

@@ -63,8 +63,23 @@ impl EntityRef {
     /// [`ask_once_with_fingerprint`](Self::ask_once_with_fingerprint).
     ///
     /// The call retries lost asks and failed commits until the timeout `wait`. The handler may
-    /// therefore run more than once, but at most one of its turns is committed. The handler must
-    /// reply within its turn, with at most 1 MiB.
+    /// therefore run more than once, but at most one of its turns is committed. If one attempt gets
+    /// no answer, that attempt may still be committed, so the call no longer returns an error that
+    /// means that nothing has run. The call then ends with the reply, or with
+    /// [`AskOnceError::Reply`], [`AskOnceError::FingerprintMismatch`] or [`AskOnceError::Unknown`].
+    ///
+    /// # The reply
+    ///
+    /// The handler must reply within its turn, with at most 1 MiB. The turn is rolled back if the
+    /// handler does not reply, forwards the ask or opens a stream.
+    ///
+    /// The reply is stored in the newest version that both the host and the first caller support. A
+    /// later caller that cannot read this version gets [`AskOnceError::Reply`].
+    ///
+    /// A turn can commit a reply that exceeds the caller's `inbound.max_message`, and the call then
+    /// ends with [`AskOnceError::Unknown`]. A caller with a higher limit can fetch the stored
+    /// reply. To roll the turn back instead, the handler returns the error `TooLarge` that it gets
+    /// from `reply`.
     ///
     /// # Cancel safety
     ///

@@ -99,6 +99,14 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     }
 
     /// Restricts the entities to members in this data centre.
+    ///
+    /// While a data centre is unreachable, the other members cannot know which shards it runs. A
+    /// kind without this option therefore assigns no shards until that data centre returns or is
+    /// downed manually, not even the shards of a host that crashes elsewhere. A kind with this
+    /// option does not wait for other data centres, as long as one of its hosts is `Up`.
+    ///
+    /// A node that reaches no full member of its own data centre hosts no entities, but can still
+    /// send to them.
     pub fn data_centre(mut self, name: impl Into<String>) -> Self {
         self.options.selector.data_centre = Some(name.into());
         self
@@ -133,6 +141,21 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// The keys are divided among the shards, and a shard always moves as a whole. The number must
     /// be a power of two from 16 to 16,384, and should be at least ten times the number of hosts.
     /// All hosts of a kind must use the same number, so a change requires a restart of all hosts.
+    ///
+    /// # Rebalancing
+    ///
+    /// The kind's coordinator, a singleton on the oldest host, assigns the shards so that the shard
+    /// counts of the hosts differ by at most one. A new host receives shards once it is `Up` or
+    /// `WeaklyUp`. At most a tenth of the shards move with active entities each second, and shards
+    /// in which a handler has been running for a second or more move last.
+    ///
+    /// During a rolling update, shards are balanced only among hosts with the same `app_version`,
+    /// and only once the set of hosts has been stable for 20 s.
+    ///
+    /// Rebalancing also waits while a member is unreachable, is draining or was just removed. After
+    /// 30 s of waiting, or 2 minutes with mixed versions, the hosts that have been unchanged for
+    /// 20 s are balanced among themselves. From 30 s, the coordinator's node names the other
+    /// members in the diagnostic `entity.rebalance_delayed`.
     pub fn shards(mut self, shards: u16) -> Self {
         self.options.shards = shards;
         self
@@ -173,6 +196,22 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// The fields of a [custom actor](Node::entities) cannot be stored, so `start` refuses this
     /// option for such a kind; see [`persist_keys_in`](Self::persist_keys_in).
     ///
+    /// # Failure behavior
+    ///
+    /// If a commit fails, an ask fails with
+    /// [`AskError::ActorFailed`](crate::node::AskError::ActorFailed) and the store's error. A tell
+    /// becomes a dead letter with the reason `ActorStopped`, also at its sender, and its staged
+    /// replies and forwards are discarded. If the store refuses a write outright, for example
+    /// because of a wrong password, the message fails immediately. The change was then not saved,
+    /// so the message can be retried.
+    ///
+    /// A state that cannot be encoded is discarded, as after a panic. A host that cannot decode a
+    /// stored state, such as one that a newer build has written, fails the entity's messages.
+    ///
+    /// A host with a different store than the other hosts, or with none, runs no entities of the
+    /// kind for the lifetime of the cluster, even while all other hosts are away. To change the
+    /// store, stop all members.
+    ///
     /// [`PersistentEntity`]: crate::entity::PersistentEntity
     pub fn persist_in(mut self, store: &Store) -> Self {
         self.options.persistence = Some(Persistence::States);
@@ -196,6 +235,12 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     ///
     /// A state moves with its shard, but is lost when its host crashes, when the last host stops,
     /// and when the entity is passivated. Reminders, posts and events are unavailable.
+    ///
+    /// The kind still has turns: its replies and effects wait until the handler has returned, but a
+    /// stream opens at once. To allow a rollback, each turn clones the state of a closure or a
+    /// protocol, and encodes the state of a `PersistentEntity`.
+    ///
+    /// A kind whose state is `()` needs neither this option nor a store.
     pub fn in_memory(mut self) -> Self {
         self.options.persistence = Some(Persistence::Memory);
         self.options.store = None;
@@ -228,7 +273,10 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// [`forget`](crate::node::Context::forget).
     ///
     /// The key of an entity is stored before its first message is handled. An entity that panics,
-    /// stops or fails to start is restarted, with a backoff from 1 s to 30 s.
+    /// stops or fails to start is restarted, with a backoff from 1 s to 30 s. Only `forget`,
+    /// `idle_after` and [`max_active`](Self::max_active) end the entity. The log and `explain`
+    /// report failed starts, such as a panicking factory, a failed start hook or an unreadable
+    /// state.
     pub fn remembered(mut self) -> Self {
         // A task has no state to remember, and resumes anyway.
         self.options.is_remembered = !self.options.turns.is_task;
@@ -259,17 +307,19 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// Lets other hosts take over the entities of a node that has been unreachable for `time`, and
     /// continue from the persistent states.
     ///
-    /// Most clusters do not need this option, because they
-    /// [fail over](crate::membership::failover::FailoverSettings) sooner and without an overlap. It
-    /// helps in a cluster without a roster, where the entities otherwise wait until the node is
-    /// removed. Five seconds are enough for most networks.
+    /// Most clusters do not need this option, because they [fail
+    /// over](crate::membership::failover::FailoverSettings) sooner and without an overlap. It helps
+    /// in a cluster without a roster, where the entities otherwise wait until the node is removed
+    /// and a safety margin has passed. With this option, the delay is independent of the cluster
+    /// size. Five seconds are enough for most networks.
     ///
     /// The old owner may only be partitioned, and may still be running the entities. The store
     /// rejects the old owner's writes, so a message that changes a state fails there, but a
     /// read-only message may get a stale reply. Side effects outside the store may happen twice.
     ///
     /// A takeover requires more than half of the members, so the cluster needs at least three
-    /// members. All hosts should use the same value.
+    /// members. If the failed node is the oldest host, and thus the coordinator, the other hosts
+    /// still wait for its removal. All hosts should use the same value.
     pub fn takes_over_after(mut self, time: Duration) -> Self {
         self.options.takes_over_after = Some(time);
         self
@@ -282,7 +332,8 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// have seen its state fail too. However, a handler's direct side effects, such as an HTTP
     /// request, may now depend on earlier turns that are never stored.
     ///
-    /// Group commit is the default for a [`PersistentEntity`].
+    /// Group commit is the default for a [`PersistentEntity`] and for a protocol, but because of
+    /// those side effects not for a closure or a custom actor.
     ///
     /// [`PersistentEntity`]: crate::entity::PersistentEntity
     pub fn group_commit(mut self) -> Self {
@@ -300,11 +351,16 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// for tasks, and no limit for entities.
     ///
     /// As after a panic, the turn is rolled back and the entity is activated again. An ask fails, a
-    /// tell becomes a dead letter, and a stored message or a task has a failed attempt.
+    /// tell becomes a dead letter, and a stored message or a task has a failed attempt. The error
+    /// and the log name the key and the step that has timed out.
     ///
-    /// The timeout ends any code that yields to tokio, but not code that blocks its thread. A kameo
-    /// or ractor actor is killed. actix cannot kill an actor, so the entity continues with a new
-    /// actor while the old handler runs on.
+    /// The timeout ends any code that yields to tokio, even a loop whose awaits are always ready,
+    /// but not code that blocks its thread. A kameo or ractor actor is killed. actix cannot kill an
+    /// actor, and kameo cannot interrupt `on_stop`, so in these two cases the old code keeps
+    /// running while the entity continues with a new actor.
+    ///
+    /// The timeout does not cover a reply that follows the return of the handler, such as a tower
+    /// response, unless the message or the reply is stored.
     pub fn turn_timeout(mut self, time: Duration) -> Self {
         self.options.turns.timeout = Some(time);
         self
@@ -322,8 +378,17 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// Accepts messages only from `peers`. By default, every admitted node may send to the
     /// entities.
     ///
-    /// All hosts should use the same setting. The setting should admit the members, because hosts
-    /// forward misrouted messages.
+    /// The option applies only on the node that sets it, so all hosts should use the same setting.
+    /// Any member can start the kind without the option, receive shards with their states, and
+    /// admit any sender. Posts arrive through the store, and are not restricted.
+    ///
+    /// The setting should admit the hosts, because they forward misrouted messages. With
+    /// `Peers::Local` or `Peers::Nobody`, a node reaches only the entities on hosts whose setting
+    /// admits the node.
+    ///
+    /// When a shard moves, its queued tells move only between hosts that the setting admits.
+    /// Otherwise the old owner works through the queues first. The new owner trusts the old owner
+    /// for the senders of those tells, as it does for the states.
     pub fn only_from(mut self, peers: Peers) -> Self {
         self.options.from = Some(peers);
         self

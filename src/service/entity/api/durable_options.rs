@@ -49,8 +49,9 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     ///
     /// The schedule behaves like a [reminder](crate::node::Context::set_reminder) that the entity
     /// need not set. Each occurrence takes effect once, regardless of the number of hosts, and a
-    /// restart keeps the due time. All hosts should declare the same schedules, and each key can
-    /// have one.
+    /// restart keeps the due time. The schedule belongs to the program instead of the entity's
+    /// state, and therefore survives [`forget`](crate::node::Context::forget). All hosts should
+    /// declare the same schedules, and each key can have one.
     ///
     /// To change or remove a schedule, deploy hosts that declare the new schedule or none. A
     /// schedule runs as long as any host declares it, and `explain` reports hosts that differ.
@@ -106,6 +107,9 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     ///
     /// A reply is kept at least until the timeout of its call, and is deleted within about a minute
     /// of its expiry. A repeated ID then runs the handler again.
+    ///
+    /// A newly started host deletes no replies for five minutes, or for its shortest `keep_replies`
+    /// if that is less, which leaves time to correct a wrong clock.
     pub fn keep_replies(mut self, time: Duration) -> Self {
         self.options.durable.delivery.keep_replies = time;
         self

@@ -27,6 +27,11 @@ impl Entities {
     /// its index entries; observers see the change. If a turn changes the state first, `change`
     /// runs again on the newer state. Nothing is written if the encoded state stays the same.
     ///
+    /// Like every edit, the call waits for the entity's running turn, and runs `on_deactivate`.
+    /// Queued messages then start the entity from the new state. If the turn outlasts the timeout
+    /// `wait`, the edit fails with [`EditError::Failed`], and changes nothing. If a turn changes
+    /// the state during the edit, the edit pauses the entity for up to 1 s, and tries again.
+    ///
     /// # Errors
     ///
     /// Returns [`EditError::NotFound`] if the entity has no stored state, or another `EditError`.
@@ -66,6 +71,11 @@ impl Entities {
     /// has sent remain. A later message, including the outcome of such a task, starts the entity
     /// with the default state. [`erase`](Self::erase) also prevents such outcomes.
     ///
+    /// The purge waits for the running turn, like [`update`](Self::update). It deletes the state
+    /// and the first 1,000 messages and stored replies in one commit, and the rest and the rows in
+    /// further commits. Deleted data can remain in the free space of a file or a database, and in
+    /// earlier backups.
+    ///
     /// # Errors
     ///
     /// Returns [`EditError`] if the purge is not known to be complete. The call can be repeated.
@@ -81,10 +91,17 @@ impl Entities {
     /// so that nothing that the entity has started can bring it back.
     ///
     /// The input of each task is deleted. A running attempt is dropped shortly afterwards, and may
-    /// have had its external effect. Posts and requests that the entity has sent are still
-    /// delivered, but a request loses its sender and its continuation.
+    /// have had its external effect. The call does not wait for the attempt to be dropped. Posts
+    /// and requests that the entity has sent are still delivered, but a request loses its sender
+    /// and its continuation.
     ///
-    /// The call searches the stored messages of all kinds, so allow more time than for a purge.
+    /// Such a request keeps its token and its place among the receiver's posts, and its count of
+    /// attempts starts again. If the receiver is handling the request during the erasure, that
+    /// commit fails, together with the other turns in the same group commit, and the request is
+    /// handled again.
+    ///
+    /// The call first searches the stored messages of all kinds, 5,000 per query, so allow more
+    /// time than for a purge.
     ///
     /// # Errors
     ///

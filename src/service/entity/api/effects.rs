@@ -79,7 +79,7 @@ impl Context {
     /// If the handler fails, the post is retried and eventually
     /// [parked](crate::entity::EntitiesBuilder::max_attempts), without holding back later posts.
     /// There is no order between posts and tells. Replies are discarded, and `only_from` does not
-    /// apply.
+    /// apply. A post to a kind that no member hosts is accepted, and waits in the store.
     ///
     /// # Errors
     ///

@@ -43,6 +43,21 @@ use crate::service::singleton::Singleton;
 /// shards. A state that is not persistent is lost if this node crashes or is downed, if no other
 /// host exists, or if the handoff does not finish in time.
 ///
+/// An in-memory state is also lost in these cases:
+///
+/// - A turn of the entity is still running shortly before the time for the handoff ends, and is
+///   cancelled. The entity's queue and all other entities still move.
+/// - The state exceeds 8 MiB (half of `inbound.max_message`). Its shard stays, the old owner
+///   reports `message.internal_too_large`, and the state is lost when the node stops.
+/// - The new owner cannot decode the state. The transfer normally fails, and the shard stays. In a
+///   stopping host's last attempt, only that state is lost, and the new owner reports
+///   `entity.state_failed`.
+/// - The leaving node is downed, or is the only node that cannot reach the oldest host. As after a
+///   timeout, the log gives the number of lost states, and `ShutdownReport::is_clean` returns
+///   `false`.
+/// - The node expects to lose a partition, and stops its entities. If the node remains a member
+///   after all, the entities start again.
+///
 /// [`Node::entities_with`]: crate::Node::entities_with
 /// [`Node::entity`]: crate::Node::entity
 /// [`EntitiesBuilder::start`]: crate::entity::EntitiesBuilder::start

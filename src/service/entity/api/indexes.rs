@@ -15,6 +15,9 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     ///
     /// This exposes whole states and all rows to every node that may send to the kind, including
     /// clients. [`only_from`](Self::only_from) restricts both.
+    ///
+    /// These calls query the store through a host, and retry until their timeout. The host converts
+    /// a state for a caller that accepts only another version or codec.
     pub fn readable(mut self) -> Self {
         self.options.durable.is_readable = true;
         self
@@ -45,6 +48,31 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// values, a value of more than 512 bytes, or a value that contains NUL. A state that already
     /// has more than 64 values may have up to 4,096.
     /// [`VerifyBuilder::index`](crate::entity::VerifyBuilder::index) checks the stored states.
+    ///
+    /// # Incomplete indexes
+    ///
+    /// A query waits up to 2 s for an incomplete index, and then fails with
+    /// [`ReadError::IndexBuilding`](crate::entity::ReadError::IndexBuilding).
+    /// [`Query::all`](crate::entity::Query::all) needs no index, and always works.
+    ///
+    /// An index is incomplete while it is being built, and while hosts that do not declare the
+    /// index write states, as during a deploy. It also stays incomplete if a state that is not yet
+    /// indexed cannot be decoded or exceeds the limits. `explain` names one such state, and
+    /// `verify` counts them before a deploy.
+    ///
+    /// # Changed functions
+    ///
+    /// A host compares an index with its function when it starts, after each build, and after
+    /// another host has left. It compares up to 400 states before it answers a query, and then all
+    /// other states at up to 500 per second. It then keeps comparing, up to 500 states every 10 s
+    /// after its own writes, and otherwise every minute. Queries may omit a state until the
+    /// comparison reaches a mismatch.
+    ///
+    /// After a mismatch, queries on the index fail on all hosts. The hosts rebuild the index once
+    /// they all compute the same values for the state that differs. If the rebuilt index differs
+    /// again, as with a function that is not pure, it waits for
+    /// [`reindex`](crate::entity::Entities::reindex), the command `tellwire reindex` or the next
+    /// deploy.
     pub fn index<S: RemoteMessage, V: IntoIterator<Item = String>>(
         mut self,
         name: &str,

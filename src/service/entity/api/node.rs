@@ -37,6 +37,12 @@ impl Node {
     /// Each message is a [turn](crate::entity::PersistentEntity#turns): if the closure returns an
     /// error or panics, the state and the effects are rolled back. To make that possible, each turn
     /// encodes the state, or clones it in memory, so keep the state small.
+    ///
+    /// The closure cannot capture variables, but
+    /// [`Context::service`](crate::node::Context::service) returns a value that was created with
+    /// [`service`](Self::service). [`accept`](EntitiesBuilder::accept) adds a message type that
+    /// converts into the closure's type, and [`Store::verify_kind`](crate::Store::verify_kind)
+    /// verifies the stored data of such a kind.
     pub fn entities_with<S, M, F>(
         &self,
         kind: &str,

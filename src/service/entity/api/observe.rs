@@ -26,6 +26,9 @@ use crate::service::entity::runtime::BoxFuture;
 /// state if its consumer is slow or the entity is busy, so use events where every change matters.
 ///
 /// The stream ends only after an error.
+///
+/// The stream yields at most 40 states per second. A change that bypasses the entity's owner, such
+/// as an SQL edit, arrives within about 10 s.
 pub struct StateStream<S> {
     core: Arc<Core>,
     decode: Decode<S>,

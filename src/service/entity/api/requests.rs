@@ -16,9 +16,14 @@ impl Context {
     /// reply with [`outcome`](Self::outcome). Each committed request has exactly one outcome.
     /// Neither entity waits for the other, so requests in both directions cannot deadlock.
     ///
-    /// The receiver handles the request like an ask, and must reply within its turn. A failed turn
-    /// is retried, and the outcome is [`GaveUp`] where a post would be parked. A request cannot be
-    /// cancelled, and outcomes have no order.
+    /// The receiver handles the request like an ask, and must reply within its turn. The turn is
+    /// rolled back if the handler does not reply, forwards the message or opens a stream. A failed
+    /// turn is retried, and the outcome is [`GaveUp`] where a post would be parked. A request
+    /// cannot be cancelled, and outcomes have no order.
+    ///
+    /// If the sender crashes, moves or is passivated, the work continues, and the outcome waits in
+    /// the store. If the sender was forgotten, the outcome activates the sender with its default
+    /// state. A continuation whose handler fails is retried and parked like a post.
     ///
     /// # Errors
     ///

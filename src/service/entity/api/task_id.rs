@@ -16,6 +16,8 @@ use crate::service::entity::storage::request::TASK;
 ///
 /// The ID is displayed and serialized as `kind/key`, where the key is the token in hexadecimal. The
 /// ID of a task with a [`Limit`] is `kind/limit/key/token`, with the key of the limit.
+///
+/// The command `tellwire pending KIND KEY` shows the attempts and the last error of a task.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TaskId {
     pub(super) kind: String,

@@ -28,6 +28,10 @@ use crate::time::unix_ms;
 /// A task survives crashes and restarts, and may therefore run more than once. Its entity receives
 /// exactly one outcome.
 ///
+/// Tasks without a [limit](Self::limit) are placed by hash, and have no order. To balance by load,
+/// let the task ask a group. To record progress in the entity, put the entity's key into the input,
+/// and tell the entity.
+///
 /// # Examples
 ///
 /// ```
@@ -68,7 +72,9 @@ pub trait Task: Send + Sync + 'static {
     /// The sender calls this function, and stores the limit with the task. A change of the numbers
     /// thus applies to the tasks that start afterwards. The result should depend only on the input
     /// and on the sender's kind and key. If a task is stored without a limit, as by a build that
-    /// declares none, the host calls the function too, and applies its own limit.
+    /// declares none, the host calls the function too, and moves the task under its own limit, with
+    /// one more commit. The task keeps its token and its [`TaskId`]. To find a moved task, a
+    /// cancellation searches the kind's limited tasks.
     fn limit(input: &Self::Input, sender: &EntityId) -> Option<Limit> {
         let _ = (input, sender);
         None
@@ -131,6 +137,8 @@ impl Context {
     /// When the task ends, this entity receives the continuation `then`, and reads the output with
     /// [`outcome`](Self::outcome). If no node hosts the kind, the task waits in the store.
     ///
+    /// The outcome reaches this entity like that of a [request](Self::request).
+    ///
     /// # Errors
     ///
     /// Returns the same errors as [`request`](Self::request). Nothing is staged.
@@ -158,6 +166,14 @@ impl Context {
     /// [`GaveUp`](crate::entity::GaveUp). No attempt runs after the outcome, so start a
     /// compensation from the continuation.
     ///
+    /// A cancellation can end any code that yields to tokio, but not code that blocks its thread.
+    /// If no node hosts the kind, the task waits in the store although it is cancelled.
+    ///
+    /// A task that is waiting for `max_in_flight` does not run, and gets its outcome without
+    /// waiting for a free slot. The outcome is delayed until a slot is free only if the host misses
+    /// the notice of the cancellation, as in a crash, or if more than 4,096 cancellations are in
+    /// progress.
+    ///
     /// # Errors
     ///
     /// Returns the same errors as [`post`](Self::post). Nothing is staged.
@@ -174,8 +190,9 @@ impl Context {
     /// `Retry-After` does. The delay replaces the backoff, and lasts from 100 ms to a year.
     ///
     /// The failure does not count towards `max_attempts`, unless the delays that the task has
-    /// chosen add up to more than a day. If the task has a [`Limit`], no task with the same key
-    /// starts during the delay. Outside a task, the call has no effect.
+    /// chosen add up to more than a day. The failure always raises the attempt's number and
+    /// [`GaveUp::attempts`](crate::entity::GaveUp::attempts). If the task has a [`Limit`], no task
+    /// with the same key starts during the delay. Outside a task, the call has no effect.
     pub fn retry_after(&mut self, delay: Duration) {
         self.set_retry(Retry::After(delay));
     }

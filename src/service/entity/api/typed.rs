@@ -27,7 +27,8 @@ use crate::service::routing::{RouteAskError, RouteError};
 /// The handling of one message is a *turn*. If [`handle`](Self::handle) returns `Ok`, the new state
 /// and all staged effects (events, posts and reminders) are committed in one transaction, and then
 /// the reply is sent. If it returns `Err` or panics, the state is rolled back and the effects are
-/// discarded. The caller of an ask receives the text of the error as
+/// discarded. After a panic, the entity is activated again, and the message becomes a dead letter,
+/// or its ask fails. The caller of an ask receives the text of the error as
 /// [`AskError::ActorFailed`](crate::node::AskError::ActorFailed), unless the error is a
 /// [`refusal`](Self::refusal).
 ///

@@ -1,4 +1,9 @@
 //! Carries edits of stored states from any host of a kind to the entity's owner.
+//!
+//! An edit is a compare-and-set on the stored state. The closure of `update` cannot travel to the
+//! owner, so the caller reads the state, applies the closure, and sends the result. If a turn has
+//! changed the state in the meantime, the caller asks the owner to pause the entity, and tries
+//! again.
 
 use std::sync::Arc;
 use std::time::Duration;

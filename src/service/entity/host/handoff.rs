@@ -1,5 +1,25 @@
 //! Shard handoff: executes the steps of the `Host` state machine, and reports the results back to
 //! the state machine.
+//!
+//! A rebalance, a graceful shutdown and `Entities::stop` all move shards in the same way:
+//!
+//! 1. **Pause.** The shard's entities finish their current turns and do not start the next, while
+//!    the shard keeps accepting messages (`runtime::handoff::gate`).
+//! 2. **Hold.** Every member starts buffering messages for the shard, and confirms that its last
+//!    message has been sent. The handoff continues without a member that does not answer in time,
+//!    and the old owner forwards that member's late tells.
+//! 3. **Transfer.** In-memory states, watches, timers and queued tells go to the new owner together
+//!    (`runtime::handoff::transfer`). Queued asks are returned to their callers, where
+//!    `EntityRef::ask` retries them. Persistent states and stored messages do not travel, because
+//!    the new owner reads them from the store.
+//! 4. **Open.** The new owner opens the shard with a higher epoch, confirms the transfer, and
+//!    publishes the shard in the shared state. It handles the transferred tells before any messages
+//!    that senders have buffered.
+//!
+//! The old owner keeps its copy of the states until the new owner has confirmed the transfer. If
+//! the new owner crashes before confirming, the old owner reopens the shard with a higher epoch.
+//! The transferred tells may have been handled, so they become dead letters with `LinkLost`, and
+//! are never handled twice.
 
 mod transfer;
 
@@ -177,7 +197,8 @@ impl Kind {
     }
 
     /// Waits until all messages that peers sent to this node's former shards have arrived. A
-    /// leaving host waits only briefly for senders during a handoff, and forwards late messages.
+    /// leaving host waits only briefly for senders during a handoff, and forwards late messages. A
+    /// shutdown waits for them while their connection lasts, but for at most half of its deadline.
     pub(crate) async fn wait_for_late_messages(&self, core: &Arc<Core>) {
         if !self.shards().is_empty() {
             return;

@@ -1,6 +1,9 @@
 //! Due hints: tell the host of an entity that a message has been stored for it.
 //!
 //! A hint only shortens the delay. If it is lost, the host finds the message with its next refresh.
+//!
+//! A hint carries the due time and the key's *slot*, which is a part of the key's hash. A hint with
+//! a distant due time therefore causes no query.
 
 use std::sync::Arc;
 

@@ -3,6 +3,9 @@
 //!
 //! The check only makes a mistaken deploy fail early, and gives up if the store is large or slow.
 //! Reads do not depend on it, because they look for rows of the other type in their own entity.
+//!
+//! The rows decide, and not a recorded type, because existing data has no such record, and because
+//! the type of an empty collection may change.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -3,6 +3,12 @@
 //!
 //! Every host does this work. A page of a build applies only at the build's current cursor, and a
 //! host whose page was refused leaves the build to the other host until its next round.
+//!
+//! A build therefore needs no leader, and continues if a host fails. A page also applies only to
+//! the states that have not changed since the host read them.
+//!
+//! The store itself tracks whether each index is complete, so the hosts need not agree on which
+//! indexes exist. Asking the hosts would race with their writes, and would miss SQL edits.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -79,6 +79,9 @@ impl Monitor {
 
     /// Tops up the lease periodically. All hosts do so in the name of their cluster, so the lease
     /// lasts while any one host reaches the database, and each host notices another holder.
+    ///
+    /// A host asks for the leases of all its kinds in one statement. It derives no deadline from an
+    /// answer, and serves until the database names another holder.
     async fn renew_lease(&self, held: &mut Option<HeldLease>) {
         let mut changes = self.kind.router.changes.subscribe();
         let mut renew_at = Instant::now();

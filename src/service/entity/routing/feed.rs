@@ -8,6 +8,14 @@
 //!
 //! A feed has one request at a time, and each is answered from the store, so its states are in
 //! commit order.
+//!
+//! Nothing has to be handed over when the entity moves. A feed does not use a reply stream, because
+//! a stream would queue stale states, and would need a link from a client to each owner.
+//!
+//! A new observer restarts the poll, so that its first state includes the commits of its own
+//! caller. A new long poll first compares versions, so an unchanged state is not transferred. A
+//! host that is leaving keeps no long polls waiting, so the feeds of its entities read four times a
+//! second instead.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};

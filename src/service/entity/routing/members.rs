@@ -63,7 +63,8 @@ impl Members {
     }
 }
 
-/// Returns the query numbers that the roster allows.
+/// Returns the query numbers that the roster allows: the roster's range of fencing tokens, with
+/// both ends shifted left by [`UID_BITS`].
 ///
 /// The range ends one fencing token early, which leaves room for the epochs of later handoffs.
 pub(crate) fn allowed_queries(standing: &Standing) -> Range<u64> {

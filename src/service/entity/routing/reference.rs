@@ -63,6 +63,33 @@ use crate::service::routing::{RouteAskError, RouteError};
 ///
 /// Messages that a node has not yet processed are lost if that node crashes. After a failed ask,
 /// [`RouteAskError::may_have_run`] tells whether the entity may have processed the message.
+///
+/// A node with seeds buffers its tells until it first hears from its cluster. If that takes longer
+/// than `association.give_up_after`, the tells become dead letters, and further calls fail with
+/// `NoContact`, which names the cause. A shutdown waits for such tells for up to a quarter of its
+/// deadline.
+///
+/// # Order after a failure
+///
+/// If a sender does not answer a handoff in time, the handoff continues without that sender. Tells
+/// from that sender that still reach the old owner are forwarded to the new owner without a sender
+/// path, and may arrive after later tells.
+///
+/// Across a crash of the owner, earlier tells may be missing or arrive after later tells. Tells in
+/// transit on a broken connection may be lost, as for any actor. A connection breaks after 10 s of
+/// silence (`association.liveness_timeout`), and because of TCP's retransmission backoff, an outage
+/// of 7 s can be enough.
+///
+/// # Clients
+///
+/// A member sends directly to the owner. A client sends all messages for a kind to a single host,
+/// its *gateway*, so that a handoff cannot reorder them. A client with seeds picks a new gateway
+/// when the old one leaves or fails, and messages in flight may then be overtaken. A client without
+/// seeds must name its gateway with [`via`](Self::via).
+///
+/// The gateway forwards messages without the sender path, through its own buffer for the kind.
+/// Messages that exceed that buffer become dead letters with `MailboxFull`. A host that is shutting
+/// down refuses a client's tells, which become dead letters at the client.
 pub struct EntityRef {
     core: Arc<Core>,
     router: Option<Arc<Router>>,
@@ -335,6 +362,14 @@ impl EntityRef {
     ///
     /// Returns [`RouteAskError`] if the key is invalid, the entity has no owner before the timeout,
     /// or the ask fails.
+    ///
+    /// - `NoHost` means that no member has started the kind, that no member has the required role,
+    ///   or that this node is not in a cluster. With [`via`](Self::via), the same applies to the
+    ///   named host.
+    /// - `NoHome`, or `MailboxGone` on a client, means that the ask timed out while the entity was
+    ///   moving or its node was lost. The ask was not handled.
+    /// - `SelfAsk` means that an entity has asked itself, which would deadlock. The ask fails
+    ///   immediately, and is not handled.
     pub async fn ask<M, R>(&self, message: &M, wait: Duration) -> Result<R, RouteAskError>
     where
         M: RemoteMessage,

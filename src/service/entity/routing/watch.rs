@@ -15,11 +15,18 @@ impl EntityRef {
     /// Returns a watch that completes when the entity terminates on its current owner.
     ///
     /// The watch completes when the entity stops, fails, [moves](Cause::Stopped), or loses its
-    /// node. An entity that has not started within a second is reported as
-    /// [`Unknown`](Cause::Unknown). Passivation of a persistent entity is not a termination.
+    /// node. To continue after a move, watch again. An entity that has not started within a second,
+    /// or has not restarted since a crash, is reported as [`Unknown`](Cause::Unknown), so send the
+    /// entity a message first. `Terminated::key` identifies the entity. Passivation of a persistent
+    /// entity is not a termination.
     ///
     /// An actor or another entity passes the watch to
-    /// [`Context::watch`](crate::node::Context::watch).
+    /// [`Context::watch`](crate::node::Context::watch). The kind of a watching entity must be
+    /// started with `accept::<Terminated>()`. Clients cannot watch entities.
+    ///
+    /// An entity's watches move with its state. The watches are dropped when the state is lost, and
+    /// after a crash even if the state is persistent. Watching is idempotent, so watch again
+    /// whenever the `number` in [`Context::entity`](crate::node::Context::entity) changes.
     pub fn watch(&self) -> Watch {
         Watch::from(self)
     }

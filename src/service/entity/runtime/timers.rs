@@ -6,6 +6,8 @@
 //!
 //! The alarm only makes sure that an entity with a due timer has a task. That task takes the tick
 //! from the entity's own list, so a cancelled timer is never handled.
+//!
+//! In a handoff, timers travel as remaining durations.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};

@@ -15,6 +15,14 @@ use crate::wire::TEXT_LIMIT;
 /// Return a limit from [`Task::limit`](crate::entity::Task::limit). The tasks of a key wait in the
 /// store, in order, and do not delay the tasks of other keys.
 ///
+/// Each kind has its own limits. The tasks of a limit are stored under the key `limit/KEY`, and
+/// start in the order of their commits. The command `tellwire pending KIND limit/KEY` lists them. A
+/// key of more than 506 bytes is replaced by its hash.
+///
+/// Each task keeps the numbers with which it was started. Tasks with different rates together stay
+/// within the highest rate. A key that waits for its rate holds no slot of `max_in_flight`, but
+/// costs its host CPU time while it waits.
+///
 /// # Examples
 ///
 /// ```
@@ -23,6 +31,28 @@ use crate::wire::TEXT_LIMIT;
 ///
 /// let limit = Limit::per("tenant-7").concurrency(8).rate(100, Duration::from_secs(60));
 /// ```
+///
+/// # Moves and failures
+///
+/// All tasks of a key run on the owner of the key's shard, which enforces the limit in memory.
+///
+/// - When the shard moves or starts, the key begins without an allowance. Its first attempt waits
+///   for one interval of the rate, but at most a minute. A rate below one per minute can thus be
+///   exceeded by one start per move.
+/// - If more than 250,000 keys of a host have used their allowance, all keys start over, as after a
+///   move.
+/// - A [delay that an attempt has chosen](crate::node::Context::retry_after) pauses the key until
+///   the delay has passed, or that task is cancelled. After a move of the shard, only the task
+///   itself still waits, until another attempt chooses a delay.
+/// - With an active roster, the attempts of a host that is cut off or paused are suspended before
+///   the next owner starts any.
+///
+/// # Cancellation
+///
+/// To find a cancelled task, the host searches the key's tasks, 1,000 per query, once for up to 256
+/// cancellations. The key starts no attempts while 256 or more cancellations are waiting. If the
+/// host misses the notice of a cancellation, it finds the cancellation by a scan every 5 s, even if
+/// no slot is free.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
 pub struct Limit {

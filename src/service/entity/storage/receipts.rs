@@ -4,6 +4,9 @@
 //! deletes the receipts of all kinds, so a host that notices a step records it in the store, for
 //! the hosts that start later and for the kinds with a shorter retention. The record is itself a
 //! receipt, which expires like any other.
+//!
+//! One kind does the work for all kinds of its store, so the receipts of a kind that is no longer
+//! hosted expire too.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -6,6 +6,9 @@
 //!
 //! Every write that deletes a request also adds its outcome, and is stale if the request is gone.
 //! Each request therefore has exactly one outcome, unless its sender is erased.
+//!
+//! A task has a format of its own, so that any node can distinguish a long-running task from an
+//! overdue post.
 
 use std::fmt;
 use std::sync::Arc;

@@ -4,6 +4,8 @@
 //! host estimates the server's time from the replies to its queries. If the two clocks differ by
 //! more than a minute, either one may be wrong. The host then keeps the last time on which both
 //! agreed, and delivers no timed messages, because a reminder that fires early cannot be undone.
+//!
+//! If the two clocks have never agreed, the host follows the server.
 
 use std::time::{Duration, Instant};
 

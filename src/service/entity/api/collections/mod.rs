@@ -134,7 +134,14 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// the declaration keeps the rows, until their entity is forgotten.
     ///
     /// The type of the IDs can change only while the collection has no rows. [`start`](Self::start)
-    /// checks the stored rows, and blocks meanwhile, usually for one read per collection.
+    /// checks the stored rows, and blocks meanwhile, usually for one read per collection. It fails
+    /// with [`EntitiesError::Collection`](crate::entity::EntitiesError::Collection) if all stored
+    /// rows of the collection have another type of ID. The check gives up after 3 s, after 20,000
+    /// entities without rows in the collection, or if the database does not answer a read within
+    /// 5 s.
+    ///
+    /// The hosts of a kind with collections delete the rows of forgotten entities every 10 s. Other
+    /// hosts do so every hour, so such rows are also deleted after their declaration was removed.
     pub fn collection<I: RowId, V: RemoteMessage>(mut self, collection: Collection<I, V>) -> Self {
         if let Err(error) = crate::format::check_storable::<V>() {
             let refusal = (collection.name.to_owned(), error.to_string());

@@ -23,9 +23,16 @@ use crate::store::{EncodedState, WriteOp};
 ///
 /// # Failure behavior
 ///
-/// If the store fails during a read, the turn ends like a failed commit, whatever the handler does
-/// with the error: nothing is stored, an ask fails, and a stored message is delivered again without
-/// using an attempt. The same holds for a read that is dropped after waiting for a second.
+/// If the store fails during a read, or if another owner has changed the rows, the turn ends like a
+/// failed commit, whatever the handler does with the error: nothing is stored, an ask fails, and a
+/// stored message is delivered again without using an attempt. The same holds for a read that is
+/// dropped after waiting for a second, or for half of `turn_timeout`. The entity then restarts from
+/// the stored state.
+///
+/// If an entity has rows with another type of ID than the collection declares, its reads fail with
+/// `RowIdType`. Deploy the former type again, or [`clear`](Self::clear) the rows. If an entity has
+/// both types, only the command line lists its rows, with the type that the host declares, and
+/// [`remove`](Self::remove) deletes them.
 pub struct Rows<'a, I, V> {
     cx: &'a mut Context,
     collection: Collection<I, V>,
@@ -50,11 +57,13 @@ impl Context {
 }
 
 impl<I: RowId, V: RemoteMessage> Rows<'_, I, V> {
-    /// Adds or replaces a row. The first row of an entity also stores its state.
+    /// Adds or replaces a row. The first row of an entity also stores its state, even the initial
+    /// state.
     ///
     /// If the turn has read the row, the fields that only another build knows are kept as they are
-    /// for a state. A call after [`forget`](Context::forget) fails the turn; to start over with new
-    /// rows, use [`clear`](Self::clear).
+    /// for a state. After a turn has read 16 MiB of such fields, it can put only the rows that it
+    /// has read until then. A call after [`forget`](Context::forget) fails the turn; to start over
+    /// with new rows, use [`clear`](Self::clear).
     ///
     /// # Errors
     ///

@@ -4,6 +4,8 @@
 //! All of them are sent as entries of the same `Cargo`, distinguished by their wire names. A queued
 //! tell therefore reaches the new owner before the shard opens there, and is handled before any
 //! message that its sender has buffered in the meantime.
+//!
+//! The tells keep their order and their sender, but not their trace context.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -3,6 +3,10 @@
 //! A cancellation is a post to the task's key. The task's entity looks for that post before each
 //! attempt and during it. Only this entity runs attempts, and it stores the outcome after dropping
 //! the handler, so no attempt runs after the outcome.
+//!
+//! A cancellation is a separate row, because changing the task's row would make the sender's commit
+//! wait for the locks of another host. Its hint wakes the entity even if `max_in_flight` tasks are
+//! running, so that a cancellation takes effect promptly under overload.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -8,6 +8,12 @@
 //!
 //! The dispatcher handles only keys. Each entity reads its own rows between its commits, so no
 //! message is ever queued in memory, and a cancelled reminder cannot reach the handler.
+//!
+//! A shared queue of rows would need a memory limit, and would have to be purged of every reminder
+//! that is cancelled during a query.
+//!
+//! The sender inserts a row in its commit, and the receiver deletes or advances the row in its own
+//! commit, which is refused if the row has changed. No relay or deduplication table is needed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -498,7 +504,8 @@ impl Default for DeliveryOptions {
 }
 
 /// The interval at which all ranges are refreshed. It bounds the delay of a message whose hint was
-/// lost, and the time until a step of the clock is noticed.
+/// lost or that another process has written, and the time until a step of the clock is noticed.
+/// Because of the clock, a kind in a file is refreshed too.
 pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval at which a scan starts at the first ID. It bounds the delay of posts after a
 /// restore or a failover of the database that this host has not noticed.

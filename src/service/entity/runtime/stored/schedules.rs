@@ -1,4 +1,8 @@
 //! Declared schedules: those of this host, and what is known about those of the other hosts.
+//!
+//! A declared schedule is a reminder with the empty name, which its host writes whenever the key's
+//! shard opens, before delivering anything. A host deletes a due schedule only if no host declares
+//! it. A host that has not answered counts as declaring everything.
 
 use std::sync::Arc;
 

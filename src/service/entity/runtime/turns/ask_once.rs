@@ -4,6 +4,9 @@
 //! An entity looks up the IDs of all its queued asks at once, after committing its earlier turns.
 //! Only the entity adds its receipts, so it can keep the result current until a commit fails or the
 //! epoch changes. As a backstop, the store refuses a commit whose receipt exists.
+//!
+//! The lookup never overlaps a commit, so it cannot miss a receipt that is being committed. A
+//! repeat of a call whose turn is not yet committed waits for that commit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -10,6 +10,9 @@
 //!
 //! Every commit is fenced by the shard's epoch, and is a compare-and-set on the stored state and
 //! on the revision of its rows.
+//!
+//! A turn that changes and stages nothing writes nothing. Its reply or its error still waits for
+//! the earlier turns, because it may reveal uncommitted state.
 
 use std::future::{Future, poll_fn};
 use std::mem;

@@ -70,6 +70,10 @@ pub(crate) fn check_values(name: &str, values: Option<Vec<String>>) -> Result<Ve
 impl EntityRuntime {
     /// Returns the entries of an actor's state, or `None` if the kind has no index. `previous` are
     /// the values of the state that it replaces, if known.
+    ///
+    /// A commit always includes the values, and says whether they have changed. PostgreSQL skips
+    /// the update of unchanged values, but only in a complete index, because a build could
+    /// otherwise never index a busy entity.
     pub(crate) fn entries_of(
         &self,
         actor: &AnyActor,

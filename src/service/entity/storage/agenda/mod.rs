@@ -9,8 +9,9 @@
 //! only lowers them. A hint that arrives during a scan is therefore never lost.
 //!
 //! Each range has a *cursor*: all posts up to that ID are gone, or belong to a busy entity. A scan
-//! starts at the cursor, so it passes each post once, however long the backlog is. An entity that
-//! may leave posts behind moves the cursor back.
+//! starts at the cursor, so it passes each post once, however long the backlog is. The cursor
+//! advances only over IDs whose transactions have ended, so it cannot skip a late commit. An entity
+//! that may leave posts behind moves the cursor back.
 
 mod limited;
 

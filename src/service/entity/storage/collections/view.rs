@@ -8,6 +8,10 @@
 //! meantime, so the store may already have some of those changes, which is harmless. The store's
 //! revision must be one of the entity's own. Otherwise another owner has changed the rows, and the
 //! stored rows do not match the state in memory.
+//!
+//! Revisions are random, because a counter could repeat after a failover of the database. Every
+//! commit of a kind with collections checks the revision, and every read returns the revision from
+//! the same snapshot as the rows. Nothing is cached after a commit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -304,6 +308,11 @@ impl RowView {
     }
 
     /// Fails if the entity has stored rows of the other type of ID.
+    ///
+    /// The check at the start of a kind can be inconclusive, and two builds can both start while a
+    /// collection is empty. The first read of a collection in each activation therefore makes this
+    /// check, with a concurrent query. The revision guarantees that no other host adds such a row
+    /// during the activation.
     async fn check_id_type(
         &self,
         turn: u64,

@@ -137,6 +137,9 @@ impl Life<'_> {
     /// Decides how to run a due message in a shard that this host has opened at `opened_at`.
     ///
     /// The precautions grow with each crash, because most marked messages are bystanders.
+    ///
+    /// Without the precautions, a message that crashes its process would crash one host after
+    /// another.
     pub(crate) fn admission(&self, opened_at: u64) -> Admission {
         let crashes = self.status.takeovers.saturating_sub(self.is_marked_here.into());
         match (self.state(), crashes) {
@@ -352,6 +355,9 @@ pub(crate) fn timed(scheduled: u64) -> RowStatus {
 }
 
 /// Returns whether a task waits for a [delay that it has named](FailureKind::Delayed).
+///
+/// Such a delay is stored as both the due time and the scheduled time, so that a correction of the
+/// clock does not take the delay for an error.
 pub(crate) fn has_named_delay(status: &RowStatus) -> bool {
     status.attempts > 0 && status.scheduled == status.due
 }

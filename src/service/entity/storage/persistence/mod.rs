@@ -226,6 +226,10 @@ impl EntityStore {
 
     /// Writes a commit atomically, and waits until it is durable. After an error, read the entity
     /// again.
+    ///
+    /// The store checks the epoch and the version of the state even if the state is unchanged, so a
+    /// former owner cannot overwrite an acknowledged write. The version is a digest of the stored
+    /// bytes, and therefore also reveals a change that was made with SQL.
     pub(crate) async fn commit(
         &self,
         core: &Core,
@@ -318,6 +322,9 @@ impl EntityStore {
     }
 
     /// Stores the shard's epoch, so that no earlier owner can write any more.
+    ///
+    /// A shard is claimed when its first entity starts, and not in advance, because the claims of
+    /// an idle second cluster would make the store reject the first cluster's writes.
     async fn claim(&self, shard: u16, epoch: u64) -> Result<(), PersistError> {
         if !self.has_claimed(shard, epoch) {
             self.store
