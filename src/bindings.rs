@@ -1,7 +1,8 @@
 //! The interface for the Python package and the command line, which know messages only by name.
 //!
-//! Nothing here is covered by semantic versioning. A gateway uses the encoded calls of
-//! [`RemoteRef`] instead.
+//! The module has the untyped forms of mailboxes, replies, groups, entities, tasks, effects, reads
+//! and `verify`. Nothing here is covered by semantic versioning. A gateway uses the encoded calls
+//! of [`RemoteRef`] instead.
 //!
 //! The traits of a service are implemented beside the typed methods whose logic they share.
 

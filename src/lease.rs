@@ -12,6 +12,30 @@
 //! An outage also lets the leases of live holders expire. A node therefore takes over an expired
 //! lease only after the backend has answered that node for 7 s without interruption.
 //!
+//! An unused or released lease is free at once. All leases of a node in one backend share the 7 s,
+//! which run concurrently with the expiry. A custom backend gets this rule by implementing
+//! [`Lease::take_unless_expired`]. After a crash of all nodes, the cluster's lease thus delays the
+//! formation of the next cluster, the roster's lease delays all singletons and entities, and the
+//! shorter lease of a kind delays that kind's entities.
+//!
+//! # Names
+//!
+//! | Name | Duration | Purpose |
+//! |---|---|---|
+//! | `cluster/SYSTEM` | 15 s | Lets only one cluster form |
+//! | `roster/SYSTEM` | 15 s | Selects the roster that runs work |
+//! | `half/HASH`, `tie/ID/EPOCH` | 30 days | Decides an even split, for downing and the roster |
+//! | `centre/SYSTEM` | 100 years | Records whether a named data centre is the only one |
+//! | `run/SYSTEM/SINGLETON` | 15 s | Selects the node that runs a leased singleton |
+//! | `follow/JOURNAL/FOLLOWER` | 15 s | Selects the node that delivers to a follower |
+//! | `tellwire/entities/KIND` | 6 s | Keeps a second cluster from running the kind |
+//! | `tellwire/systems/KIND` | 100 years | Reserves the kind for the first system that hosted it |
+//!
+//! The last three leases are in the PostgreSQL store of the journal or the entities, and the others
+//! in the node's backend. A singleton that is restricted to a data centre appends `@CENTRE`.
+//! Restarted nodes read `centre/SYSTEM` to learn whether they may heal the cluster. A starting node
+//! tests its backend with the name `start/SYSTEM`.
+//!
 //! Layer 3.
 
 #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "no database may exist"))]
@@ -41,6 +65,8 @@ pub(crate) use self::holder::{Held, Holder};
 /// unchanged when a holder renews its lease.
 ///
 /// An implementation needs the attribute [`#[tellwire::async_trait]`](macro@crate::async_trait).
+///
+/// `testkit::Leases` is an in-memory implementation for tests.
 ///
 /// # Examples
 ///

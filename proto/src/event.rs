@@ -53,7 +53,7 @@ pub enum Reason {
     /// the outcome is unknown.
     LinkLost,
     /// The peer restarted as a new incarnation, and the messages held by the previous incarnation
-    /// are lost.
+    /// are lost. A message that was not yet acknowledged may still have been handled.
     NewIncarnation,
     /// The peer shut down gracefully while the message was queued on this node.
     PeerStopped,
@@ -71,6 +71,10 @@ pub enum Reason {
     SchemaMismatch,
     /// The timeout of an ask expired while the ask was queued, so the actor skipped the ask. Only
     /// the actor's node reports this reason; the caller sees a timeout.
+    ///
+    /// The timeout counts from the ask's arrival, so clocks need not agree. Tells never expire. An
+    /// ask that is already in the mailbox of kameo, ractor or actix still runs. A custom mailbox
+    /// can check `ReplyTo::is_cancelled`.
     Expired,
     /// The caller dropped an ask while the ask was queued, so the actor skipped the ask. Only the
     /// actor's node reports this reason, and does not log it.

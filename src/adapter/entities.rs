@@ -50,7 +50,19 @@ use crate::service::entity::{EntitiesBuilder, EntityId};
 /// again after the entity has moved to another node or has stopped. If an actor stops by itself,
 /// the next message starts a new actor.
 ///
-/// An actor may keep an ask and answer it while it handles a later message.
+/// An actor may keep an ask and answer it while it handles a later message, because the entity
+/// forwards its next message when the handler has returned, with or without a reply. A tower
+/// handler has returned when `call` has. If the message or its reply is stored, the entity also
+/// waits for the reply, which therefore must not depend on a later message. A stopping actix or
+/// tower entity waits for its pending results.
+///
+/// On passivation, a move or a shutdown, the actor handles its current messages and is stopped, and
+/// only then does its successor start. actix does not signal when an actor has ended, so the
+/// successor of an actix actor may start slightly early. The limits of entities apply.
+///
+/// These actors run on their own tasks, so an ask to themselves is not detected, and waits for its
+/// timeout. They have no `Context`, so they cannot stage effects or start timers, but they can
+/// receive posts. [`EntityActor`] lists how to start an actor of each framework.
 pub fn entities<R: EntityActor>(
     spawn: impl Fn(EntityId) -> R + Send + Sync + 'static,
 ) -> EntitiesOf<R> {

@@ -35,15 +35,21 @@
 //! error's text if the type implements `Display`. In contrast, an error from a local kameo tell
 //! stops the actor.
 //!
-//! The registration holds a reference to the actor, and so keeps the actor alive. An actor
-//! restarted by its supervisor keeps its path, and watchers learn how the last run ended.
+//! A handler's return type must be registered even if the message is never asked. If a handler
+//! returns a type that cannot be registered, such as `std::io::Error` or `ForwardedReply`, expose a
+//! second handler that calls the first and returns, for example, `Result<(), String>`.
+//!
+//! The registration holds a reference to the actor, and so keeps the actor alive. A restart by a
+//! supervisor preserves the mailbox, but if a message that has waited for the start panics, the
+//! messages behind that message are lost.
 //!
 //! kameo does not report the outcome of a run that ends together with its supervisor, or that ends
 //! immediately without a message to the path. Watchers then receive the outcome of the first run,
 //! or a normal stop if the last start was at least a few seconds earlier.
 //!
 //! After `stop_gracefully`, kameo delivers no messages to later runs. The path is therefore
-//! released when the current run ends, even if the supervisor restarts the actor.
+//! released when the current run ends, and the actor leaves its groups, even if the supervisor
+//! restarts the actor. To be restarted, the actor should call `ctx.stop()` instead.
 //!
 //! With the `entities` feature, `adapter::entities` runs a kameo actor for each entity key.
 

@@ -29,6 +29,10 @@
 //! journal record, or a post or reminder to an entity, and their types need
 //! [`answer`](RactorActor::answer).
 //!
+//! An actor that was not started with [`spawn`], and that keeps `capacity` asks in a row, gets no
+//! further message until it replies. To register an actor from [`spawn`] at a path, call its
+//! `into_builder`.
+//!
 //! With the `entities` feature, `adapter::entities` runs a ractor actor for each entity key. Start
 //! these actors with [`spawn`].
 

@@ -1,5 +1,20 @@
 //! Diagnostics collection: combines the problems in a node's cluster explanation with the problems
 //! visible only to the admin service.
+//!
+//! `tellwire explain` and the dashboard print one line per cause, and drop a line when the cause is
+//! resolved. A node outside any cluster reports only why it cannot join. These conditions have
+//! particular rules:
+//!
+//! | Condition | Reported |
+//! |---|---|
+//! | A downed member that has not returned, or an actor that panicked and was not restarted | For 15 minutes, the latest 32, by nodes that were members at the time. A new node with the same host and roles counts as the return. |
+//! | Members missing after a cluster formed again from members files | For 15 minutes, starting after about 6 s, or at once after a manual join. Includes members that left after the file was written. |
+//! | A seed that does not answer and was never a fellow member | While the condition lasts. Excludes seeds given only to `tellwire join`, and seeds that left gracefully. A lone member reports all other silent seeds. |
+//! | A member that was downed while leaving, or stopped during a merge | Only by members that missed the announcement or had no connection to the member |
+//! | A node that stays out because it reaches only some members | Only by the node itself; `explain --expect` notices it |
+//! | A store error | Immediately, and up to 10 s after it ends. An intermittent error is logged at most three times a minute. |
+//! | A failed journal sync | Until the next success, or for a day |
+//! | A refused handshake | Until resolved, or for a minute after the last attempt; members and seeds first. Silent connections are only counted. |
 
 use super::handlers::{is_ready, not_ready_reason};
 use super::history::History;

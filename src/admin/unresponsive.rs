@@ -2,6 +2,10 @@
 //!
 //! An actor is unresponsive if asks from this node to the actor have timed out, or if the actor is
 //! local and stays busy with earlier messages while new messages are queued.
+//!
+//! An actor that has let an ask time out is reported until it answers, or for a minute. For custom
+//! mailboxes and other frameworks, this is the only check. A built-in actor takes its queue in
+//! batches, so a hang shows only when more messages arrive.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -2,6 +2,9 @@
 //!
 //! Expiry is measured by the `Date` header of the server's responses. A pod cannot wait out a lease
 //! on its own clock instead, because the lease that breaks a tie lasts 30 days.
+//!
+//! The fencing token is an annotation, and is at least the server's time in milliseconds, so tokens
+//! keep growing after an object is deleted.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! Seed discovery through the pods that match a label selector.
+//!
+//! The seeds use the node's own scheme by default, so that a cluster with TLS needs no further
+//! setting.
 
 use std::sync::Arc;
 

@@ -7,6 +7,29 @@
 //! The watch outlasts the holder's reliance on its last renewal, so safety does not depend on the
 //! database's clock. The expiry lets a cluster without a roster keep its lease with less frequent
 //! renewals.
+//!
+//! The rule applies to `cluster/SYSTEM` and `roster/SYSTEM`. The watched time counts only while the
+//! database accepts writes, and need not be consecutive.
+//!
+//! - A quorum of the roster renews both leases every second for 10.5 s, and relies on a renewal for
+//!   6 s. With several members, the 10.5 s grow by as much as the time before an eviction is
+//!   raised, for example with `failover.silence`.
+//! - A cluster without a roster renews the cluster's lease for 15 s, as with any other backend.
+//! - The member that closes the roster, or the last member of a cluster without one, releases the
+//!   leases. A shutdown retries until its deadline, and reports a failure.
+//! - A starting or downed node, and a member without a quorum, reads the leases four times per
+//!   second. The node that takes the cluster's lease forms the next cluster, and the remaining
+//!   members of the previous cluster rejoin.
+//! - A *stray*, which has seen renewals for 5 s without an answer from a member, watches for
+//!   `failover.stray_wait` instead of 5.5 s. In its first 30 s, a stray still takes a released
+//!   lease at once.
+//!
+//! | Rule | Reason |
+//! |---|---|
+//! | An ended connection does not end a lease | Poolers and administrators end the connections of live processes, and the holder may be alive and cut off |
+//! | The watch starts 1.15 s after a contender first sees a version of the row | The holder first gets the chance to renew. With the 5.5 s, the watch outlasts the holder's 6 s by more than the drift of the clocks. |
+//! | A contender also waits for the expiry, and a renewal does not shorten a lease below 15 s | A cluster without a roster renews its lease for 15 s |
+//! | Each renewal changes the row, and a takeover compares the watched version | A renewal may arrive between the last read and the takeover |
 
 use std::time::{Duration, Instant};
 

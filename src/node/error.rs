@@ -183,6 +183,7 @@ pub enum AskError {
     ///
     /// If the reason has a [remedy](Reason::remedy), the caller's node also logs a warning with the
     /// actor's path and the message type.
+    // Programs match on this variant, so it cannot gain fields for the path and the message type.
     #[error("the ask failed: {}{}", .0, hint(*.0))]
     Failed(Reason),
     /// The peer could not be reached in time. A queued message may still be delivered if the peer

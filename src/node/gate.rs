@@ -3,6 +3,10 @@
 //! The membership task extends the gate's deadline with each lease. Gated work compares the
 //! deadline with the clock before every poll, so the gate closes on time even if that task does not
 //! run.
+//!
+//! The monotonic clock does not advance while a machine is suspended, so a lease could seem valid
+//! after the machine resumes. The gate therefore also watches the difference between the wall clock
+//! and the monotonic clock. This check is portable, unlike `CLOCK_BOOTTIME`.
 
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};

@@ -1,5 +1,14 @@
 //! Undelivered message handling: each lost message becomes one dead letter with a reason, or fails
 //! its ask.
+//!
+//! When a link breaks, the sender counts every written but unacknowledged message as lost. A dead
+//! letter with `Reason::LinkLost` or `Reason::NewIncarnation` may therefore describe a message that
+//! did arrive. Messages between the nodes' built-in services are not counted, because the services
+//! repeat them.
+//!
+//! A receiver reports refused messages to the sender (`peer/refusals.rs`). A downed node cannot do
+//! so, because its peers have stopped talking to the node. Messages that a downed node has accepted
+//! but not handled appear only in its own log and dead letters.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

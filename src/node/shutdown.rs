@@ -7,6 +7,10 @@
 //! start ── actors finish their work ──────▶ 3/4 ── flush, goodbye ──▶ deadline
 //!          no new messages from peers              no new messages at all
 //! ```
+//!
+//! Before that, the node hands off its entities and announces that it is leaving. Entities wait for
+//! messages that are still in flight from peers; for a peer that was just partitioned, this takes
+//! about 10 s.
 
 use std::fmt;
 use std::process::{ExitCode, Termination};
@@ -45,6 +49,9 @@ pub struct ShutdownReport {
     /// The value is `true` if the node was not in a cluster, or if a remaining member has learned
     /// of the departure. Otherwise, the other members may have to detect the departure as a
     /// failure.
+    ///
+    /// A member that is partitioned at that moment may still count the node. The value can stay
+    /// `false` for a node that has downed itself while leaving.
     pub has_left: bool,
 }
 

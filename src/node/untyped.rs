@@ -43,6 +43,11 @@ impl RemoteRef {
     /// whether the peer accepts the message. If the peer does not, the message becomes a dead
     /// letter.
     ///
+    /// A gateway, which knows messages only by name, accepts names without a Rust type through
+    /// `CodecRegistry::with_names`. The gateway sends with this method, `send_encoded`,
+    /// `ask_encoded` or `ask_stream_encoded`, and chooses the formats of replies with
+    /// `NodeBuilder::replies_in`.
+    ///
     /// # Errors
     ///
     /// Returns `TellError` if the message could not be queued. Nothing was sent.

@@ -1,4 +1,22 @@
 //! The diagnostic for an internal message that exceeds a peer's limit and cannot be divided.
+//!
+//! Between two nodes, the smaller `inbound.max_message` applies, also to the messages of services.
+//!
+//! | Message | How it fits | What cannot be divided |
+//! |---|---|---|
+//! | Shared state, which also carries groups, singletons and the shards of hosts | Lists of entries and hashes are halved until they fit. Below about 2.3 KiB, placeholders replace some bucket checksums, and those buckets are compared by their hashes. | An entry is skipped, and `when_ready` does not wait for it. A host's entry takes up to 3 bytes per shard and 11 per epoch. |
+//! | Catalog | Pages take half of the limit. | An entry is skipped. |
+//! | Shard commands, and requests to hold shards | The shards are divided among several messages. | |
+//! | A member's report of its shards | The coordinator fetches a large report in pages. | The whole report, if either node's release lacks these pages. |
+//! | Handoff | The list of shards takes an eighth of the limit, and the states of a part take half. | A state keeps its shard on the old host. |
+//! | Journal batches and syncs | A batch is halved, and an exchange is sized for the limit. | A record stalls its follower or fails the sync, with an error. |
+//! | Streams | Batches are sized for the limit. | An item fails its `send`. |
+//! | Watches, claims of singletons, hints | Each has one name, path or key. | |
+//! | Gossip and the roster | These frames may exceed the limit by 64 KiB. | |
+//! | Admin queries | A page of states omits large states. | Any other response fails its query. |
+//!
+//! The sender reports a skipped entry, an undeliverable report or a state that cannot move as
+//! `message.internal_too_large`. The diagnostic ends a minute after the last attempt.
 
 use std::fmt::Display;
 

@@ -12,6 +12,10 @@
 //!
 //! A report about another data centre is only informational: it does not block convergence, and
 //! causes no downing. Neither side of a partition can know whether the other side has failed.
+//!
+//! The selection skips members that are `Down`. A data centre is unreachable while none of its
+//! monitored members answers, and is reachable again once one of them does. The departure of the
+//! observers does not count as an answer.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,6 +4,9 @@
 //! A node that reaches only some members would be downed again, or would cause other members to be
 //! downed. The node therefore joins a cluster only after all contacts named in the cluster's
 //! summary have answered.
+//!
+//! A summary names up to nine members. Two nodes that join at the same time and cannot reach each
+//! other may both be admitted; one of them is then downed.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

@@ -44,6 +44,11 @@ pub struct ClusterSettings {
     /// How quickly singletons and entities move after a failure.
     pub failover: FailoverSettings,
     /// The cluster size required before any member becomes `Up`.
+    ///
+    /// The leader's value applies; members do not compare this setting. A crashed member counts
+    /// toward the minimum until it is `Down`, and a leaving member until it is `Exiting`. A cluster
+    /// that shrinks below the minimum does not promote restarted nodes, and `explain` warns of this
+    /// in advance.
     pub minimum: Minimum,
     /// Time without convergence after which joining members become `WeaklyUp`.
     ///
@@ -287,6 +292,15 @@ settings_serde! {
 }
 
 /// The outcome when two clusters of the same system discover each other.
+///
+/// If any member has `KeepApart`, its cluster neither joins nor absorbs another cluster, and
+/// forgets a manual join as soon as the other cluster answers.
+///
+/// `KeepApart` does not keep out individual nodes. A node outside any cluster joins wherever its
+/// seeds or former members are. The node also joins a cluster that lists it as a seed or former
+/// member, unless the node has `KeepApart` and remembers its own cluster. Do not give such clusters
+/// each other's seeds. To dissolve a cluster that has formed by accident, stop all of its nodes
+/// before restarting any.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]

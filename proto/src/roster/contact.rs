@@ -8,6 +8,10 @@
 //! | Timeout, or no route | The machine has died or is cut off | After the configured silence |
 //! | Accepted | The process is paused or overloaded | After that silence, if a takeover waits for the seat |
 //!
+//! A seat that accepts the dial, and for which no takeover waits, is left to downing. A refused
+//! dial does not prove that the process has died, because a firewall or a dead proxy has the same
+//! effect. The successor therefore always waits for the hold.
+//!
 //! Time is counted in the relay's own rounds, so a pause of the relay is not blamed on the member.
 
 use std::time::{Duration, Instant};

@@ -1,4 +1,14 @@
 //! Holds: the times before which a lease from an earlier epoch may still be valid.
+//!
+//! A hold delays only work that has no owner, because an evicted seat may still be running that
+//! work. A handoff between live seats does not wait. Claims of singletons, and the hosts' reports
+//! of their shards, are exchanged during the hold. A further eviction does not extend the wait of
+//! work that was already found to have no owner, because the newly evicted seat cannot have owned
+//! that work.
+//!
+//! Each roster carries the remaining time of earlier holds, for nodes that are new or have skipped
+//! an epoch. When the lease shrinks, the roster also carries a hold for the old, longer lease,
+//! which delays only later evictions and those nodes.
 
 use std::time::{Duration, Instant};
 

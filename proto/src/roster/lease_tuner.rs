@@ -2,6 +2,19 @@
 //!
 //! The lease follows the slowest seat that lacks a lease, in a single step, because each change of
 //! the roster costs a round trip during which that seat runs nothing.
+//!
+//! A relay proposes a longer lease when a seat lacks a lease, and the seat's round trips have
+//! exceeded a third of the lease for at least one pulse interval. The longer lease counts from the
+//! relay's latest confirmed pulse, so work resumes soon after the change.
+//!
+//! The new duration is five times the slow member's round-trip time, but at most 30 s or eight
+//! times the configured lease, whichever is longer. With a lease backend, the limit is 10 s. The
+//! longer lease takes effect after about three round trips. The lease shrinks again, in one step,
+//! once half of it would have been enough for all members for 30 s.
+//!
+//! All seats share one lease length. A separate length for each seat would keep the failover of the
+//! other seats fast while one member is slow, but would need new fields in messages that released
+//! nodes must understand.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};

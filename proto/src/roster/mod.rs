@@ -1,8 +1,8 @@
 //! Failover: members agree on a roster, and run singletons and entities only under a short lease.
 //!
-//! A [`Roster`] lists the members that may run such work, which are called *seats*. Each change of
-//! the roster begins a new *epoch*. [`Failover`] is the state machine of a single node. It performs
-//! no I/O, reads no clock, and tolerates delayed, lost and duplicated messages.
+//! A [`Roster`] lists the members that may run such *work*, which are called *seats*. Each change
+//! of the roster begins a new *epoch*. [`Failover`] is the state machine of a single node. It
+//! performs no I/O, reads no clock, and tolerates delayed, lost and duplicated messages.
 //!
 //! # Rules
 //!
@@ -34,6 +34,31 @@
 //!
 //! Failure detection decides only *when* a seat is evicted. A wrong suspicion costs availability,
 //! but never safety.
+//!
+//! # Rejected alternatives
+//!
+//! - **A fixed council of five voters** would need fewer messages than pulses to all seats, but
+//!   would lose its majority in a fifth of the failures that hit a third of the nodes.
+//! - **Leases from the heartbeat ring** would require the members to agree on the ring.
+//! - **Leases from a database** would need five reads per second from each node for an equally fast
+//!   failover, and every cluster would need a database.
+//!
+//! # Tests
+//!
+//! | Test | Covers |
+//! |---|---|
+//! | `tests/long/roster_model.rs` | Every interleaving of rules 2 to 6 for three nodes, with lost votes; leases that grow and shrink |
+//! | `tests/long/roster_model/succession.rs` | Every order of restarts and outages of the backend, for two seats and a contender |
+//! | `tests/long/roster_model/takeover.rs` | Every order of renewals, reads, takeovers, releases and clock steps for a watched lease |
+//! | `tests/` in this module | The real state machine in random worlds: competing proposals, clock drift, false dial results, modes, ties and tokens |
+//! | `tests/testkit/failover/` | Whole nodes in virtual time, with a record of every poll |
+//! | `tests/simulation/suite/` | A whole application under random events, including manual downs and outages of the backend. With a database URL, service must resume within 25 s while faults last, or a minute later on a stray. |
+//! | `tests/mixed/singleton.py` | Rollouts, rollbacks and crashes with released nodes, with either value of their `failover.exclusive` and with a database URL |
+//! | `tests/long/hosts/failover.rs` | Real processes, firewalls and `SIGSTOP` |
+//!
+//! The first three are exhaustive models, and each also finds a counterexample without each of its
+//! rules. The models do not include the modes, the tie lease or shards. Only the random tests cover
+//! those.
 
 #![cfg_attr(not(test), warn(clippy::indexing_slicing))]
 

@@ -1,4 +1,13 @@
 //! The roster of an epoch, and the change that leads to the next epoch.
+//!
+//! The members that count for `KeepMajority` have voting seats, and the other members have
+//! non-voting seats. A member therefore loses its vote as soon as it is `Exiting`, unless no other
+//! voter would remain. A leaving member gives up its seat after its handover, so the quorum shrinks
+//! with the cluster. A member that is `Down` for any reason loses its seat.
+//!
+//! The leader promotes a member to `Up` only once the member has a seat, so a single further change
+//! of the roster gives the member its vote. Downing counts such a voter as a member that both sides
+//! of a partition know, even if gossip has not yet spread the promotion.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -1,4 +1,11 @@
 //! Protocols: one table of messages and replies, which types both the callers and the actor.
+//!
+//! `protocol!` is a table, and not a macro on a trait. A macro on a trait would derive the messages
+//! from the methods' arguments, which ties the wire format to Rust signatures. The signatures that
+//! users declare would also differ from those that they implement. With a table, messages remain
+//! ordinary types with explicit manifests, so untyped references, the command line, Python and
+//! older nodes need no knowledge of a protocol. The generated enum of rows never reaches the wire
+//! or a store.
 
 use std::error::Error;
 use std::future::Future;

@@ -1,5 +1,16 @@
 //! Restarts: an actor whose state is replaced after a failure, while its mailbox and its
 //! registration remain.
+//!
+//! The task remains too, and so do the actor's queue, path, groups and watches.
+//!
+//! - The limit counts consecutive failures, so that rare failures never add up to stop a long-lived
+//!   actor.
+//! - An error from `on_start` restarts the actor even without `restart_on_error`, because the actor
+//!   has no started state with which to continue.
+//! - A stop or a shutdown during a restart delay ends the actor, and its queued messages become
+//!   dead letters. A shutdown thus never waits for an actor that may not start again.
+//! - A singleton gets a new run instead of a restart. A fresh state with the old `run.number` would
+//!   repeat the values that the actor derives from that number.
 
 use std::future::Future;
 use std::time::{Duration, Instant};

@@ -1,4 +1,7 @@
 //! The reserve of a full table of asks, which keeps one busy target from blocking all others.
+//!
+//! The reserve is an eighth of the table. The queue of one entity is as large as the table, and
+//! would otherwise block a whole peer.
 
 use crate::deterministic::HashMap;
 use crate::hash::fnv1a;

@@ -218,6 +218,16 @@ impl NodeBuilder {
 
     /// Sets the endpoint that peers dial, if different from the endpoint that the node listens on.
     /// Port 0 stands for the listening port.
+    ///
+    /// A node that is given another node's address is refused until it answers at the address
+    /// itself, even while the original node is paused. Stop the duplicate promptly, because two
+    /// gaps remain:
+    ///
+    /// - A peer that cannot reach the original at all takes the duplicate for a restart, and the
+    ///   original is downed. During a partition, the duplicate can help to form a second cluster,
+    ///   which lasts until the duplicate is stopped.
+    /// - A peer that has just started may meet the duplicate first, and sends messages to the
+    ///   duplicate until the original connects.
     pub fn advertise(mut self, endpoint: impl ToString) -> Self {
         self.listen_plan.advertise = Some(endpoint.to_string());
         self
@@ -286,7 +296,8 @@ impl NodeBuilder {
     /// Intended for a node that learns its types at run time and sends [untyped
     /// asks](crate::RemoteRef::ask_encoded).
     ///
-    /// Messages other than replies are not affected.
+    /// The formats also apply to asks that `Context::forward` or an entity host relays. Messages
+    /// other than replies are not affected.
     pub fn replies_in<F: Into<String>>(mut self, formats: impl IntoIterator<Item = F>) -> Self {
         self.reply_formats.extend(formats.into_iter().map(Into::into));
         self
@@ -459,7 +470,19 @@ impl NodeBuilder {
     /// yet waits for an answer from every other seed. [`Cluster::join`](crate::node::Cluster::join)
     /// overrides both waits.
     ///
-    /// A node whose address has changed uses its seeds instead, if it has any.
+    /// A node whose address has changed uses its seeds instead, if it has any. If only the port has
+    /// changed, the node also contacts the listed members, provided that a seed has their scheme. A
+    /// node whose file lists only itself uses its seeds too. The last node of a cluster that has
+    /// shrunk must therefore be its own first seed, or be given `tellwire join`.
+    ///
+    /// **A file knows nothing about events after its last write.** Nodes that restart while
+    /// partitioned from the surviving members form a second cluster if they are enough by any of
+    /// their files. The nodes cannot distinguish this case from a full shutdown in which they
+    /// stopped first; a lease backend can.
+    ///
+    /// A file in another format is left untouched and reported, and the node starts without it. A
+    /// deleted file is written again at the next membership change. A failed write is retried every
+    /// second, and appears in `explain`. The path may be a symbolic link or a bind-mounted file.
     pub fn members_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.cluster.members_file = Some(path.into());
         self

@@ -6,6 +6,9 @@
 //! cannot reach the member, and stays out. The two members with the lowest addresses therefore dial
 //! each member until the member answers or leaves. Two members dial because the first member may
 //! itself be the unreachable node.
+//!
+//! These members report an address at which no node answers within 10 s. Over TLS, such a node is
+//! not admitted (`address_check.rs`).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

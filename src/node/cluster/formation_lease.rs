@@ -6,6 +6,10 @@
 //! cluster if the lease expires, so singletons and entities are suspended before then.
 //! With a database URL, `database_leases` has the lease instead.
 //!
+//! Members renew the lease every 5 s, and it expires after 15 s. Above 64 members, all but the
+//! leader renew less often, unless a member is missing. A failed renewal appears in the log and in
+//! `explain`.
+//!
 //! This module also detects address conflicts. A node that was given the first seed's address, for
 //! example through a copied configuration file, regards itself as the first seed. A node with an
 //! explicitly advertised address therefore forms no cluster while another node answers at that

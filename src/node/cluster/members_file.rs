@@ -14,7 +14,28 @@
 //! does not count in the new cluster until it is `Up`.
 //!
 //! If there are several data centres, a line `# in north: ADDRESS` follows for each member. A line
-//! `# as db: ADDRESS` records each role of a member.
+//! `# as db: ADDRESS` records each role of a member, up to a file size of 64 KiB.
+//! `tests/golden/members-1.txt` pins the format.
+//!
+//! # Forming a cluster from members files
+//!
+//! Restarted nodes form a cluster only if they are *sufficient*, which means that they would have
+//! won the downing decision. With `KeepMajority`, they must be more than half of the former
+//! members, or exactly half including the oldest member, if the oldest also has the lowest address.
+//!
+//! - Former members count by address and by their former roles. A file lists only the oldest 64
+//!   members, and only the listed members count. If the files omit members or lack roles, a side
+//!   can be sufficient according to its files while the other side is still running.
+//! - Nodes count each other only if their settings match. After a power failure, a node with a
+//!   wrong value stays out, and the rest continue if they are sufficient and a majority. The file
+//!   does not record the strategy, so nodes that have met no differing node apply their current
+//!   strategy.
+//! - A member stays in the file until it is removed, even if its shutdown did not finish. Such a
+//!   member also counts for nodes that were downed in the meantime.
+//! - Singletons and entities wait for missing members, which may still be running behind a
+//!   partition. With five members, the wait lasts up to about 20 s. It counts from startup, or from
+//!   the exit of a member that kept the nodes out. The wait applies as long as any of the nodes
+//!   that formed the cluster is a member.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Seek, Write};

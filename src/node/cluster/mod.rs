@@ -482,6 +482,15 @@ impl Cluster {
     /// In all cases, the node joins a cluster only if it can reach all members that the cluster
     /// names. [`explain`](Self::explain) lists the members that cannot be reached.
     ///
+    /// A node without any source of seeds takes the seeds of the first call as its original seeds.
+    /// If its own address comes first, the node is then a first seed for the life of the process.
+    /// `tellwire join` and `Admin::join` never make a node a first seed: they permit the node to
+    /// form a cluster only once. With a lease backend, that permission lapses after 20 s without
+    /// obtaining the lease.
+    ///
+    /// A mistyped seed is harmless, because the next call replaces it. To undo a call that has
+    /// reached a member by mistake, restart the member.
+    ///
     /// # Errors
     ///
     /// Returns [`JoinError`] if a seed is invalid, if the node's current phase does not allow the
@@ -534,8 +543,13 @@ impl Cluster {
     /// cannot join again, and the members quarantine it after a few seconds. Start a new node to
     /// join or to communicate with the members again.
     ///
-    /// The method waits for as long as the members have not converged. Apply a timeout, or leave
-    /// through [`Node::shutdown`](crate::Node::shutdown) instead.
+    /// The node first hands over its shared state and its entities, within `cluster.leave_timeout`,
+    /// and lets its singletons finish. The method then waits for as long as the members have not
+    /// converged. Apply a timeout, or leave through [`Node::shutdown`](crate::Node::shutdown)
+    /// instead.
+    ///
+    /// A shutdown after this method does not wait for the cluster, but may take a few seconds to
+    /// close broken connections. A new node may reuse the address.
     ///
     /// # Errors
     ///
@@ -553,15 +567,26 @@ impl Cluster {
     /// Downs the members at an address: declares them dead, so that they are removed and their work
     /// stops.
     ///
-    /// A downed incarnation can never return, so make sure that the members are gone. A member that
-    /// is partitioned but still running does not learn of the command, with these consequences:
+    /// A downed incarnation can never return, so make sure that the members are gone. A reachable
+    /// node that is downed rejoins as a new incarnation. A member that is partitioned but still
+    /// running does not learn of the command. It runs until its own side decides, about 15 s after
+    /// the partition with five members, with these consequences:
     ///
-    /// - Singletons wait until the member would have downed itself, but the member's entities may
-    ///   run twice.
-    /// - The member no longer counts on this side of the partition, so both sides may survive.
+    /// - With an active roster, the member's singletons and entities move once its lease has
+    ///   expired. Without a roster, singletons wait until the member would have downed itself,
+    ///   provided that a node that received the command is still a member. Entities then do not
+    ///   wait, and may run twice.
+    /// - The member no longer counts on this side of the partition, but still counts on its own
+    ///   side, so both sides may survive. For example, five members are split into two and three,
+    ///   and you down one of the three from the smaller side. The smaller side then counts two of
+    ///   four, and survives if it includes the oldest member. The larger side still counts three of
+    ///   five, and survives as well.
+    /// - When the partition heals, the smaller side rejoins. If the sides have downed each other
+    ///   and meet within about 10 s, before the removals, all nodes rejoin.
     ///
-    /// The method returns one warning for each consequence that applies, and the node logs these
-    /// warnings at WARN level. The list is empty if the member is known to have stopped.
+    /// The command is always carried out. The method returns one warning for each consequence that
+    /// applies, and the node logs these warnings at WARN level. The list is empty if the member is
+    /// known to have stopped.
     ///
     /// The method returns once this node has made the change. Gossip informs the other members.
     ///

@@ -1,4 +1,7 @@
 //! The release of a cluster's leases, which spares the next cluster the wait for their expiry.
+//!
+//! The last member to leave releases the cluster's lease. A failed release is repeated, until the
+//! deadline of a shutdown or otherwise for 15 s.
 
 use std::sync::Arc;
 use std::time::Duration;

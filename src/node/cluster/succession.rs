@@ -3,6 +3,12 @@
 //! A half whose voters all lack the lease backend could not win a tie. A joiner that reaches the
 //! backend would then keep the cluster's lease without ever serving. Any member therefore requests
 //! a tie-break lease for another. This is safe, because the result does not depend on timing.
+//!
+//! A seat that cannot reach the backend asks up to four other members.
+//!
+//! A node of version 06f4296f also uses these frames to ask whether the cluster misses a node.
+//! Current nodes do not answer, so the released node depends on the backend for an hour after it
+//! has joined.
 
 use std::sync::Arc;
 

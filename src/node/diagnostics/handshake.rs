@@ -1,4 +1,12 @@
 //! Handshake failure reporting: events for programs, and diagnostics for operators.
+//!
+//! A node keeps at most eight refused handshakes for each caller, and 256 for all callers. A caller
+//! cannot displace the failures of the node's own dials. `tellwire events` lists each refusal once
+//! per 15 minutes, with at most 32 for each cause code and eight of those for one caller.
+//!
+//! A caller is identified by its address if the node knows that address, and otherwise by its IP
+//! address; all callers on a Unix socket count as one. Callers from another system, and callers
+//! that have dialled the wrong address, are logged at INFO, once a minute.
 
 use crate::address::{Address, Uid};
 use crate::diagnostic::{Code, Diagnostic, Subject, SubjectKind};

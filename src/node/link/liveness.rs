@@ -3,6 +3,9 @@
 //! The operating system accepts connections for a paused process, and refuses them for a process
 //! that has died. A proxy accepts every connection, and closes it if the process behind it refuses.
 //! The probe never identifies itself.
+//!
+//! The probe sends the start of a frame instead of a `HELLO`. It has to send something, because a
+//! sidecar proxy connects to the node only after the first bytes.
 
 use std::io::ErrorKind;
 use std::time::Duration;

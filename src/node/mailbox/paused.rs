@@ -6,7 +6,7 @@
 //!
 //! While a peer has paused messages, the peer gets no new credit for the actor, and can only use up
 //! credit granted earlier. To guard against a peer that ignores its credit, paused messages also
-//! count towards `inbound.max_held_bytes`.
+//! count towards `inbound.max_held_bytes`, and are refused with `MailboxFull` beyond that limit.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;

@@ -1,7 +1,8 @@
 //! Observability: counts, logs and publishes dead letters and events.
 //!
 //! The counters are exact. The streams are bounded, and a lagging subscriber receives the number of
-//! missed items. Log lines are throttled.
+//! missed items. Log lines are throttled: identical dead letters are logged once per 10 s, followed
+//! by a count, and refused syncs and unreadable gossip once a minute per peer.
 
 mod counters;
 mod streams;

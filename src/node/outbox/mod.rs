@@ -13,9 +13,13 @@
 //! peer's asks (`outbox/overflow.rs`).
 //!
 //! Every accepted frame is either discarded as a dead letter, or written to a link and then tracked
-//! until acknowledged or lost (`acks.rs`). A large message counts as written when its last chunk is
-//! taken. If the link breaks earlier, the message is resent from its first chunk on the next link,
-//! up to a retry limit.
+//! until acknowledged or lost (`acks.rs`). A frame that was completely written is never sent again.
+//! A large message, above 68 KiB, counts as written when its last chunk is taken. If the link
+//! breaks earlier, the message is resent from its first chunk on the next link, and becomes a dead
+//! letter after five broken links.
+//!
+//! While there is no link, messages wait in order. After `association.give_up_after` without a
+//! link, they become dead letters, and the next message triggers a new dial.
 
 pub(crate) mod acks;
 mod bulk;

@@ -9,9 +9,13 @@
 //! 2. While an actor has paused messages, the peer gets no new credit for that actor.
 //! 3. When half of the overflow has been written, the actors resume.
 //!
-//! Only asks that have already started can add to a backed-up outbox, and `outbox.max_reply_bytes`
-//! bounds their replies. Overflow does not count against the limits of its lane, so overflow cannot
-//! starve tells.
+//! The node cannot pause asks that have already started, or that wait in a custom, Python or
+//! framework mailbox. Their replies are bounded by `outbox.max_reply_bytes` for each peer, and by
+//! four times as much for all peers. Beyond that limit, the ask fails with `OutboxFull`.
+//! `AssociationSnapshot::reply_overflow` shows the overflow.
+//!
+//! Overflow does not count against the limits of its lane, so overflow cannot starve tells. A reply
+//! to the sender of a tell is itself a tell, and can return `Full`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -3,6 +3,10 @@
 //! A table of all unanswered asks would slow down every ask. The node records only the cancelled
 //! correlation numbers instead, and an actor looks an ask up when the ask leaves the mailbox. This
 //! also covers a `CANCEL` frame that overtakes its ask.
+//!
+//! The frame travels in the control lane, ahead of queued messages. A cancelled ask keeps its place
+//! in the mailbox until the actor reaches it, and an ask that is not cancelled costs a single
+//! atomic load.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};

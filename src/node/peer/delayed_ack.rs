@@ -5,6 +5,9 @@
 //! if the acknowledgement is overdue or covers many messages, because the wakeup takes the thread
 //! away from the actors that have just received messages. When inbound traffic stops, the link's
 //! reader checks once more (`link/delayed_ack.rs`).
+//!
+//! If traffic stops with fewer than 64 unacknowledged messages, they wait for the next ping. A node
+//! also acknowledges before it rejoins the cluster as a new incarnation.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

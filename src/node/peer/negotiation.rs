@@ -13,6 +13,11 @@
 //! the peer's list is searched once per message type, and the choice is cached until the peer
 //! restarts.
 //!
+//! The handshake compares the fingerprints, which are hashes of each node's accepted manifests and
+//! formats. If they differ, each side sends its full list, of at most 65,536 names and 4 MiB. Each
+//! type is sent in the first version and format that the peer accepts. A message that was already
+//! queued when its link broke keeps the version that was chosen for that link.
+//!
 //! A choice is provisional before a link has revealed the peer's registry, and again after the link
 //! has closed, because a different build may replace the peer. A message with several encodings is
 //! then held in all of its forms (`outbox/undecided.rs`). The fallback, also used for peers that

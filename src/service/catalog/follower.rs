@@ -1,5 +1,10 @@
 //! The client's side of the catalog: a task that follows one member, and moves to another member
 //! when that member leaves or fails.
+//!
+//! The client fetches the whole catalog of a random seed or member, and later only the changes
+//! after its cursor. Besides following the member's hints, the client polls every 30 s, and after a
+//! reconnection. While no member answers, the client keeps using its last catalog. When its member
+//! begins to leave, the client tries once to move to another member.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

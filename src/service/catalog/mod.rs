@@ -8,6 +8,9 @@
 //! A client follows one member at a time. The member keeps only the address of a client that is up
 //! to date, and sends it a single hint at the next change. A member starts its log at the first
 //! request, so a cluster without clients pays nothing.
+//!
+//! A member with connected clients keeps serving them for 250 ms after it has begun to exit or to
+//! stop hosting a kind, unless its deadline is too short.
 
 mod follower;
 mod log;

@@ -1,14 +1,32 @@
 //! The owners of the keys that peers present, as the directory names them.
 //!
-//! Each process keeps a copy of the directory's keys, so that it can open links during an outage.
-//! It looks up a key that is newer than the copy, and asks the linked members if the database does
-//! not answer. A key is revoked once its row has been absent from several answers in a row. A
-//! running process restores its row sooner, and an outage restarts the count.
+//! The verifiers of rustls are synchronous, so the handshake proves only possession of a key, and
+//! the link then waits for the key's row.
 //!
-//! An outdated row may come from a backup that predates a revocation. Only a recent row therefore
-//! introduces a key, and each process remembers the keys that it has revoked. A process that may
-//! have missed a revocation asks the members about its keys. All witnesses may have stopped by
-//! then, so a key also expires if nobody confirms it for ten minutes, not counting outages.
+//! Each process keeps a copy of the directory's keys, so that it can open links during an outage.
+//! Every 5 s, one statement lists the keys, and returns rows only if their hash has changed; a
+//! client lists no other clients. The process looks up a key that is newer than the copy, and asks
+//! up to five linked members if the database does not answer.
+//!
+//! A refused dial would evict a healthy member, so a key is revoked only after seven listings in a
+//! row that lack its row and have a recent row of the reader. A running process restores its row
+//! sooner, and an outage restarts the count. A process without such a listing asks the members
+//! about all its keys instead.
+//!
+//! # Restored rows
+//!
+//! A backup may bring back the row of a revoked key. A revocation takes 30 s, so such a row is not
+//! *recent*: it is older than 15 s. Only a recent row introduces a key; for any other row, the
+//! process asks the members. An outdated row preserves a known key, but a process that has not seen
+//! the row for 15 s may have missed a revocation, and asks the members in each round. Each process
+//! remembers the keys that it has revoked, and reports them as absent until their owners write
+//! their rows again.
+//!
+//! Once the witnesses of a revocation have stopped, a restored row looks exactly like the row of a
+//! process that still lacks the database after an outage. Keeping such keys would undo the
+//! revocation, and refusing them at once would evict processes that reconnect slowly. A key
+//! therefore expires after ten minutes in which the process, or a member that it asked, had the
+//! database, but nobody confirmed the key.
 
 mod batches;
 mod table;
@@ -318,5 +336,6 @@ const MEMBER_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const PEER_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_PEER_LOOKUPS: usize = 64;
 /// A member renews the rows of its clients once a minute, so that the leader does not delete the
-/// row of a client that has lost only the database.
+/// row of a client that has lost only the database. The renewal reduces a row's age to 20 s, so the
+/// row does not become recent.
 const ROUNDS_PER_CLIENT_RENEWAL: u8 = 12;

@@ -5,6 +5,11 @@
 //! | Seeds | The running nodes in the database's directory |
 //! | Who forms the cluster, and who runs work | Leases in the database |
 //! | Who may connect | The public keys in the directory |
+//!
+//! Each process has a row in the directory, the table `tellwire.nodes`, with its public key,
+//! system, address, cluster and client flag. The key identifies the row, because a rejoin changes
+//! the incarnation. The directory only supplies seeds and keys; gossip and failover work as in any
+//! other cluster. Only a lease decides who forms the cluster, so silent seeds delay nothing.
 
 #[cfg(feature = "postgres")]
 mod keys;

@@ -1,4 +1,7 @@
 //! A process's row in the directory, from its start until its links have closed.
+//!
+//! A process writes its row every 5 s, which also repairs a lost row. The leader deletes the rows
+//! of non-members after ten minutes.
 
 use std::io;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! The running nodes of the directory, as seeds.
+//!
+//! The seeds are up to 64 nodes that have written their rows within 15 s by the server's clock,
+//! members first.
 
 use std::sync::{Arc, OnceLock};
 

@@ -7,6 +7,9 @@
 //!
 //! A singleton may temporarily have no running instance. Tells are then buffered until the
 //! singleton starts, and asks wait behind the tells.
+//!
+//! An ask is queued for a member only once the link to that member is up, unless no other member is
+//! left. A member that has crashed unnoticed therefore delays the ask by a single dial.
 
 use std::future::poll_fn;
 use std::sync::Arc;

@@ -7,7 +7,11 @@
 //! ```
 //!
 //! Each group membership is an entry in the replicated table that also holds the [shared
-//! states](super::state), so sending a message requires no remote lookup.
+//! states](super::state), so sending a message requires no remote lookup. The entries count against
+//! the table's limits.
+//!
+//! A node that has left its cluster but keeps running sees only its own actors, and refuses tells
+//! to singletons. Other actors cannot join a singleton's group.
 
 mod balance;
 mod changes;

@@ -7,6 +7,8 @@
 //! and a new key must be weighed against every member. The weight function cannot be changed,
 //! because all nodes of a cluster must compute the same result, including nodes of other releases.
 //! Results are cached instead.
+//!
+//! The cache holds 8 to 16 keys per member, until the group or the cluster changes.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -5,6 +5,54 @@
 //! before starting elsewhere. When the member fails, the singleton restarts as soon as the
 //! member's [lease](crate::membership::failover::FailoverSettings) has expired. Each run has a
 //! higher number than all earlier runs.
+//!
+//! A *run* is one instance of a singleton, from its start on a member until it stops. The times
+//! below assume the default settings.
+//!
+//! # Graceful handover
+//!
+//! When a member leaves, its run handles everything that was sent to the run, including messages
+//! that senders are holding back under flow control. New tells are buffered at the senders, within
+//! the outbox limits, for as long as the run is draining. The run has three quarters of the
+//! shutdown deadline, or of `cluster.leave_timeout` (30 s) if the node only leaves the cluster.
+//!
+//! - If another member is unreachable, the next run may have to wait until that member returns or
+//!   is downed.
+//! - The outgoing run is stopped early, with a log message, if other members could start the next
+//!   run. This happens when a member stops hearing the leaving node, which is then removed, or when
+//!   the leaving node loses contact with half of the remaining members and downing would not keep
+//!   the reachable half.
+//! - If all members leave, newly started nodes join the node that is still draining and wait,
+//!   provided that the draining node is a seed or in their members file.
+//! - A *sender* that leaves during a handover waits for its buffered tells, as long as a member
+//!   remains that could run the singleton. The sender waits up to 17 s of a 30 s shutdown deadline,
+//!   or three quarters of `cluster.leave_timeout`. The remaining tells become dead letters.
+//!
+//! # Crashes without a roster
+//!
+//! In a cluster without a roster, the next run waits for downing and a safety margin. The margin is
+//! skipped if a new incarnation is running at the crashed node's address. If the node's data centre
+//! was unreachable, the members still wait for up to 15 s.
+//!
+//! # Overlapping runs
+//!
+//! An active roster rules out the first two of these cases, and a lease backend also rules out the
+//! third.
+//!
+//! **Process pauses.** After a pause long enough for the node to have been downed (11 s), the node
+//! stops its singletons on resuming, and starts none until all members have agreed again. Shorter
+//! pauses count too if the node does not hear from a majority in between: a partitioned node stops
+//! its singletons when its pauses and the majority's silence add up to the same limit. Entities are
+//! suspended from the same moment.
+//!
+//! **Manual downing.** A partitioned node that was downed manually runs until downing decides on
+//! its own side. The next run waits for that decision, as long as a node that received the command
+//! remains a member. However, the command can make both sides survive, and a node isolated in
+//! another data centre runs until the data centres reconnect.
+//!
+//! **Independent clusters.** Each cluster has its own run until the clusters merge, a few seconds
+//! after they meet. The same applies to a cluster that resumes from a pause beside a cluster formed
+//! in the meantime. A node that changes sides during a partition can also split a cluster in two.
 
 mod election;
 mod lease;
@@ -268,7 +316,8 @@ impl SingletonBuilder {
     /// Use the same setting on all nodes that could run the singleton.
     ///
     /// If its node cannot renew the lease, the singleton stops within 11 s, and starts elsewhere
-    /// after 15 to 17 s. While the backend is unavailable, the singleton does not run.
+    /// after 15 to 17 s. While the backend is unavailable, the singleton does not run, and its
+    /// group soon counts as empty. After PostgreSQL restarts, the outage lasts another 15 s.
     /// [`Run::number`] is the fencing token of the lease.
     pub fn leased(mut self) -> Self {
         self.is_leased = true;

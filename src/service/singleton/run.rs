@@ -18,9 +18,19 @@ pub struct Run {
     /// An external store can reject writes with a lower number than the highest it has seen. Such
     /// writes come from a paused process that has not yet noticed that it was replaced.
     ///
-    /// The number is the time of the claim in milliseconds since the Unix epoch, or higher. The
-    /// members remember the last number. If all members were down at once and their clocks were set
-    /// back, the number may decrease.
+    /// The number is the time of the claim in milliseconds since the Unix epoch, or higher if the
+    /// members remember a higher number. For unique identifiers, pair the number with a counter
+    /// instead of adding the two, because the sum can reach the next run's number.
+    ///
+    /// - If all members were down at once, the next number comes from the clock alone. The number
+    ///   is lower than before if the clocks were ahead earlier or are behind now. In that case,
+    ///   reset the highest number that your database has recorded.
+    /// - When clusters merge, the joining nodes bring their numbers along. If all nodes of the
+    ///   other cluster stop before joining, an older surviving run restarts with a higher number
+    ///   once the other cluster falls silent, provided that a member with the singleton has met the
+    ///   other cluster. Otherwise, or if the other cluster has restarted its run in the meantime,
+    ///   restart the hosting node to get a higher number.
+    /// - Independent clusters that start a run in the same millisecond get the same number.
     pub number: u64,
     /// The path at which the actor must be started.
     pub path: ActorPath,

@@ -10,8 +10,23 @@
 //! falls behind the versions that the node has seen, or are supplied by the caller. All members
 //! resolve concurrent writes in the same way.
 //!
-//! A removal leaves a tombstone for a day by default, so that a disconnected member cannot bring
-//! the value back.
+//! # Clock skew
+//!
+//! After a write from a clock that is ahead, the key keeps a future version until real time catches
+//! up. Until then, of two concurrent writes, the write from the node that has written more often
+//! wins, rather than the later write. A new member's write can lose to such an older value if the
+//! member has not awaited [`State::when_ready`]. A node adopts a clock jump only after the jump has
+//! persisted for a minute.
+//!
+//! # Tombstones
+//!
+//! A removal leaves a tombstone, so that a disconnected member cannot bring the value back. The
+//! tombstone lasts for `state.remember_removals` (a day by default). That time counts from when
+//! each member has learned of the removal, and is independent of wall clocks.
+//!
+//! Tombstones count against `state.max_entries` and `state.max_bytes`. When the table is full, the
+//! oldest tombstones are evicted; the latest 131,072 evicted tombstones stay effective for another
+//! ten minutes. New keys are refused only when no tombstone can be evicted.
 
 mod anti_entropy;
 mod described;

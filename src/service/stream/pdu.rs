@@ -1,4 +1,8 @@
 //! Wire messages of streamed replies. Requests are sent to `/system/stream` on the producer's node.
+//!
+//! Batches are numbered, instead of items, because a repeated request then gets exactly the same
+//! reply. Each side of an idle stream sends a heartbeat every 5 s, and gives up after 30 s of
+//! silence.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,8 @@
 //! The producer's side of a stream: buffers items until the consumer has acknowledged them.
+//!
+//! The producer closes a stream whose consumer has lost its link, or has not sent its first request
+//! in time. This covers a reply that has arrived too late, and a plain `ask` to a streaming
+//! handler, which fails with a decoding error.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

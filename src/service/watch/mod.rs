@@ -46,6 +46,11 @@ use crate::path::ActorPath;
 /// The notification that a watched actor has terminated.
 ///
 /// This is an ordinary message, which a watching actor must accept.
+///
+/// With `WhenFull::Refuse`, a full mailbox refuses the notification like any other message.
+///
+/// An actor on a node that was downed but is still running keeps running. After the node has
+/// rejoined, the actor can send messages to a watcher that has already received this notification.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "TerminatedWire", try_from = "TerminatedWire")]
 #[non_exhaustive]

@@ -25,11 +25,44 @@
 //!
 //! [`Decision::nodes`] translates a decision into the members to down.
 //!
+//! # Partial partitions
+//!
 //! In a partial partition, some running members cannot reach each other, but are connected through
-//! other members. The smallest set of members is then downed that leaves the remaining members
-//! fully connected, and the same strategy decides about any members that are still unreachable.
-//! Nodes that cannot be sure that they have the same reachability table could choose different
-//! sets, so such nodes down both ends of each broken link.
+//! other members. The largest fully connected set then survives. Ties favor the set with the oldest
+//! member, then the second oldest, and so on. Members that are not yet `Up` count as younger than
+//! full members, and leaving members as younger still. With five members, where 1 is the oldest:
+//!
+//! | Failure | Downed |
+//! |---|---|
+//! | 2 and 3 cannot reach each other | 3 |
+//! | 2 does not hear 3, but 3 hears 2 | 2, the only member that reports a failure |
+//! | 2 and 3 do not hear 4 | 4 |
+//! | 1 and 2 cannot reach 4 and 5; 3 reaches everyone | 4 and 5. Pekko's split brain resolver downs both ends of every broken link, which are four members. |
+//! | Only the links to 3 work | 2, 4 and 5 |
+//! | 2 and 3 cannot reach each other; 4 and 5 are isolated | 3, 4 and 5 |
+//! | 1 and 2 do not hear 3, 4 and 5, but are heard by them | All, because neither side knows the other's decision. Over TCP, one-way loss stops both directions and is an ordinary partition. |
+//!
+//! Fully isolated members form a separate side, about which the strategy decides. The connecting
+//! member may be in another data centre, and then counts for neither side. Nodes with different
+//! reachability tables could choose different sets. If a member still lacks the common table after
+//! 1.5 times `stable_after`, both ends of each broken link are therefore downed.
+//!
+//! # When no side survives, or two do
+//!
+//! Apart from a split in which no side is large enough, no side survives in these cases:
+//!
+//! - A member became `Up` or left just before the partition, only one side knows of the change, and
+//!   the change decides which side wins.
+//! - No member of the data centre has the counted role, or `StaticQuorum` has exactly *n* or at
+//!   least 2*n* members, and a member fails. `explain` warns about these configurations in advance.
+//! - A further failure just before the decision costs the winners their majority. Until every
+//!   winner knows the decision, the losers still count toward the cluster's size, because the
+//!   partition may have moved in the meantime.
+//!
+//! A node that changes sides can count twice. Suppose that the winning side has counted or downed a
+//! killed node, and the node restarts at its old address on the other side. The other side may now
+//! be large enough too, and two clusters run until the network heals. Neither members files nor a
+//! lease backend reliably prevent the second cluster.
 
 mod down_all;
 mod keep_majority;

@@ -4,6 +4,18 @@
 //! The state machine reads no clock. Both sides of a partition wait equally long, because the wait
 //! depends on the total number of members. By the end of the wait, every node has received the
 //! unreachability reports of the other nodes on its side.
+//!
+//! # Unstable conditions
+//!
+//! If members keep failing and returning, `downing.unstable` forces a decision, which every node
+//! takes by its own timer. A paused process starts this timer when it resumes, so members that were
+//! paused in turn may survive while the healthy member rejoins.
+//!
+//! The timer resets whenever a node knows of no unreachable member, ignoring a lone report against
+//! the majority. If the network flaps and heals fully in between, the decision may therefore never
+//! come. If the outages barely exceed the detection time, nodes decide at different times, and the
+//! forecast in `explain` may be wrong. Meanwhile, members may be unable to leave. Singletons stop
+//! on any node that might be downed, and start only when all members answer.
 
 use std::collections::BTreeSet;
 use std::fmt;

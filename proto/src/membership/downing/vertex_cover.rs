@@ -9,6 +9,9 @@
 //!
 //! The search is deterministic, because it counts steps instead of time and uses no randomness.
 //! Every node computes the same result from the same input.
+//!
+//! In very large cases, such as 100 random broken links among 100 members, the step limit may cause
+//! a few more members than necessary to be downed.
 
 use litemap::LiteMap;
 

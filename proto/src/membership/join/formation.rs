@@ -1,4 +1,24 @@
 //! The rules that decide when a node that finds no cluster may form one.
+//!
+//! A node without seeds forms a cluster once another node asks to join it. A first seed does not
+//! form a cluster in these cases:
+//!
+//! - **Authentication fails.** A certificate, secret or scheme mismatch separates the node from all
+//!   other running seeds. The node keeps waiting even if the seeds fall silent, until a seed
+//!   accepts a connection or is removed from the list. The same applies to a node with a members
+//!   file. Several nodes with the same wrong secret or CA can still form a cluster among
+//!   themselves.
+//! - **The node is not allowed to dial any other seed.** If the node may dial at least one seed,
+//!   the rest count as silent. A seed also counts as silent if it listens on `quic://` and is
+//!   dialled by another scheme, or the reverse.
+//! - **The settings differ.** Once members have refused the node because of its settings, their
+//!   later silence does not let the node form a cluster: every seed must report that it is in no
+//!   cluster. This also applies to a node with a members file. A seed with other settings blocks
+//!   formation while it is a member or waits for the cluster in its members file. `explain` names
+//!   the blocking seeds, which the operator removes from the list if they are permanently gone.
+//! - **Another node answers at the first seed's advertised address.**
+//! - **A source of seeds is empty.** The node is not ready, and does not form a cluster for other
+//!   nodes either.
 
 use std::time::Instant;
 

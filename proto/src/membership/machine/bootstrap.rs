@@ -6,6 +6,9 @@
 //! therefore counts in its favour only the members known to all, and counts against itself every
 //! member that it cannot reach. The other side then knows of each such vote, so the two sides
 //! cannot both win.
+//!
+//! The member with the lowest address counts as the oldest. No members file is written until the
+//! first members are `Up`.
 
 use super::Membership;
 use crate::address::UniqueAddress;

@@ -15,11 +15,30 @@
 //! is. A speaker promises only after its monitored members have answered a heartbeat sent after the
 //! offer arrived, because an undetected crash could end B, and A with it.
 //!
+//! Both clusters first wait until they have converged. Meanwhile the discovery spreads to further
+//! members, so the merge does not depend on the two members that have met. If both clusters are
+//! ready and have not merged after 15 s, `explain` names the two speakers.
+//!
 //! *Twins* are two sides of the same cluster that have both survived and removed each other, for
 //! example when a partition heals at the moment of the decision. Their speakers can no longer
 //! communicate, so the smaller side dissolves without an offer. If no two nodes of the sides can
 //! communicate, the last member of the smaller side rejoins, because both sides accept a new
 //! incarnation.
+//!
+//! # Consequences
+//!
+//! - The nodes of the dissolving cluster rejoin regardless of `when_downed`, and log the sizes of
+//!   both clusters.
+//! - Nodes that lose all contact with the other cluster before their admission form their own
+//!   cluster again. If the larger cluster loses its majority before the newcomers are `Up`, all
+//!   nodes wait for the missing members or for a manual join.
+//! - Singletons of the dissolving cluster stop. The instance in the surviving cluster normally
+//!   continues. It restarts with a higher fencing token if it started before the stopped instance,
+//!   or before its own cluster was formed. The restart needs an answer from every member, so it
+//!   waits while a data centre is unreachable.
+//! - An unreachable data centre does not block a merge. If its cluster dissolves, the data centre
+//!   continues alone until it reaches a seed or a former member, so at least one of those must keep
+//!   running.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

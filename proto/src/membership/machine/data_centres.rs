@@ -13,6 +13,18 @@
 //!      |<-- Join ------------------------------|
 //!      |<== gossip ===========================>|
 //! ```
+//!
+//! Two things wait for the connection: the first member of a new data centre, and the move of a
+//! singleton that is not limited to a data centre.
+//!
+//! - If all nodes of a separated data centre stop or restart at once, they wait for the other data
+//!   centres, unless they include a first seed without a members file.
+//! - Returning nodes must be sufficient in every data centre. If a data centre does not return
+//!   after a power failure, the others need `tellwire join`.
+//! - A member that leaves during the separation stays a member elsewhere, until its data centre
+//!   reports the departure or all members there have announced their own.
+//! - The only survivor of a dead data centre joins through another data centre. The node sends and
+//!   receives normally, but stays `WeaklyUp` until the dead members return or are downed manually.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,10 @@
 //! Failure detection: turns missed heartbeats into this node's reachability reports.
+//!
+//! A process that was paused for longer than `stable_after` may have been removed during the pause.
+//! If the process then learns that a member has restarted, it may be that no remaining member knows
+//! of the removal. The process therefore rejoins as a new incarnation, unless half of the full
+//! members that it monitors in its data centre answer within two heartbeat rounds. Until then, the
+//! process admits no nodes and does not agree to a merge.
 
 use std::collections::BTreeSet;
 use std::time::Instant;

@@ -3,6 +3,20 @@
 //!
 //! The joiner decides when such a node may form a cluster. This module covers what the node and
 //! the members of its earlier cluster do afterwards. [`FormationRule`] selects the rules.
+//!
+//! Across machines, a first seed without a members file or a lease backend forms a second cluster
+//! if it restarts while partitioned from all other seeds. Such a founder announces the reserved
+//! role `tellwire.7` for as long as its membership lasts, and no member runs singletons or entities
+//! beside that role. A node that replaces its former cluster after a downing does not announce the
+//! role, unless the node had the role before.
+//!
+//! On one machine, all seeds may restart while other members keep running. Members that have lost
+//! the first seed therefore ask for it four times per second, which lets an earlier cluster answer
+//! within the second for which a new cluster delays its work. Across machines, three members keep
+//! asking for a sole seed in the same way.
+//!
+//! On one machine, the founder delays the first work as it would after a downing, for a second.
+//! Each contact with another cluster during the delay extends the delay to the detection time.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,5 +1,10 @@
 //! Tracking of other clusters (islands) of the same system, and of the reasons why they have not
 //! merged with the local cluster.
+//!
+//! Clusters learn of each other through a seed, a former member, a manual join, or a node that
+//! knows both. A member that has left gracefully is also probed for a minute, in case it restarts
+//! separately. Clusters with different settings stay apart, and only the members that have met the
+//! other cluster report it, for up to three times `join.probe_interval` after the last contact.
 
 use std::time::Instant;
 

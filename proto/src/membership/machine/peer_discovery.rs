@@ -13,7 +13,8 @@
 //! ```
 //!
 //! The discovery is only reported to operators and does not trigger a merge, because clusters that
-//! merely exchange messages may be separate on purpose.
+//! merely exchange messages may be separate on purpose. With `Islands::KeepApart`, the discovery is
+//! not reported either.
 
 use std::time::{Duration, Instant};
 

@@ -5,6 +5,11 @@
 //! different port would postpone the decision forever, so that no member could be removed, leave,
 //! or take over a singleton. A crash loop at a fixed address is harmless, because a new incarnation
 //! is admitted only after the previous incarnation has been removed.
+//!
+//! The probation begins once several members on a host are unreachable, including a member that
+//! never became `Up`. New nodes on the host must then run for about 20 s, until one of them
+//! succeeds. The first decision can still take 40 s with five members. There is no such guard
+//! against a crash loop across changing hosts.
 
 use std::time::{Duration, Instant};
 

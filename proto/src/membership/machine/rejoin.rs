@@ -1,5 +1,31 @@
 //! Rejoining: starting a new membership as a new incarnation after the previous membership has
 //! ended, without restarting the process.
+//!
+//! The node takes a new UID, and contacts its seeds and former members. Queued messages are sent
+//! once a connection is available. Messages that were in flight when the membership ended are
+//! reported as possibly lost.
+//!
+//! If no cluster exists, returning nodes form a cluster when they would have won the downing
+//! decision about the former cluster, in every data centre; `rejoin_state.rs` selects the nodes
+//! that count. With a lease backend, fewer nodes suffice (`succession.rs`). The times below assume
+//! the default settings.
+//!
+//! - A node that was restarted or downed counts only if the missing members had become unreachable
+//!   before that happened. Those members cannot have learned of the change, so they still count the
+//!   node too. Toward a static quorum, the node also counts if more than half of the other members
+//!   are present.
+//! - Once the group is sufficient, silent seeds and former members get 4 s to answer. If the node
+//!   with the lowest address does not form the cluster, the next node follows after 8 s.
+//! - No cluster is formed while any node of the group reaches a member, so the losers of a partial
+//!   partition do not form a second cluster. A node's report that it reaches a member stays valid
+//!   for up to 20 s after the member stops (`join.retry_after` plus 10 times `join.ask_interval`).
+//! - If two nodes form clusters at the same moment, the clusters merge. Singletons wait a few
+//!   seconds for all counted nodes to join.
+//!
+//! A node that restarts without a members file does not know that its cluster has survived, and
+//! counts toward the returning group. Two downed members of five can thus form a second cluster
+//! with a third node that restarts on their side. A lease backend prevents this, and so does a
+//! members file, if the third node ran until the two were removed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

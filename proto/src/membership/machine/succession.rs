@@ -1,8 +1,21 @@
 //! Succession: with a lease backend, nodes that find no cluster form one as soon as the lease of
 //! the previous cluster has expired, however few they are.
 //!
-//! The previous cluster may still be running behind a partition. Its members therefore need the
-//! cluster's lease for their singletons and entities.
+//! The new cluster is the *successor* of the previous cluster, which may still be running behind a
+//! partition. Four rules keep the previous cluster from running work at the same time, or from
+//! losing its lease needlessly:
+//!
+//! | Rule | Reason |
+//! |---|---|
+//! | Work needs the cluster's lease, even if no member is missing | A node of which no member has heard may take the lease |
+//! | A member whose renewal is overdue downs itself when it finds that another cluster has formed | Its suspended work is outdated |
+//! | A node takes over the expired lease only after the backend has been answering it for 7 s | After an outage of the backend, the running cluster has time to renew its lease first |
+//! | A member on a losing side stops renewing, and the last member to leave releases the lease | The next cluster waits less |
+//!
+//! Members that follow the first rule have the role `tellwire.5`. A node does not form a successor
+//! if it has seen a member without that role in its former cluster, or if that cluster had several
+//! data centres. One gap remains: in the default data centre, a restarted node does not know the
+//! roles of its former cluster's members.
 //!
 //! Among nodes that find each other through a database, the lease alone decides who forms the
 //! cluster; see `lease_alone`.

@@ -1,4 +1,14 @@
 //! Membership termination: how this node stops after leaving, being downed or being removed.
+//!
+//! A partition can occur between the announcement of a departure and the removal. If at least half
+//! of the members are leaving, the remaining members may then regard the leaving side as the
+//! survivor. Leaving members therefore wait for the partition to heal, for up to 19 s with five
+//! members and the default settings. In no other case does an `Exiting` node wait for a downing
+//! decision.
+//!
+//! If the partition lasts until the decision, the remaining members down themselves, and wait for
+//! the departed members or for `tellwire join`. The losers of a partition wait in the same way if
+//! all winners later leave.
 
 use std::collections::BTreeSet;
 use std::time::Instant;

@@ -1,4 +1,24 @@
 //! Opening a roster, learning its epochs, and passing them on to members that are behind.
+//!
+//! Every message names its epoch, so that a node that is behind can catch up.
+//!
+//! A cluster starts without a roster. A roster is opened in shadow mode, normally becomes active,
+//! and is closed only if necessary:
+//!
+//! | Mode | Begins when | Effect |
+//! |---|---|---|
+//! | Shadow | A member needs a roster, gossip has converged, and all members have the role `tellwire.4` and share a data centre | The gate applies in addition to the rules for clusters without a roster |
+//! | Active | Every seat follows the roster, and no safety margin is pending | Seats can be evicted, and holds replace the safety margin |
+//! | Closed | A member appears that cannot follow a roster | Work needs no lease. Work without an owner still waits for the remaining holds. |
+//!
+//! The oldest voter opens the roster. That member has a seat in any existing roster, so a newcomer
+//! cannot open a second roster.
+//!
+//! In a cluster that can have a roster, no work starts before the first roster is active. A member
+//! that was paused before then could otherwise resume its work without a lease.
+//!
+//! The rules by which a node stops its own work in a cluster without a roster stay in force in all
+//! modes. They act later than the gate, and need no special case when the mode changes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,4 +1,12 @@
 //! Planning: a relay's choice of the next change of the roster.
+//!
+//! A relay proposes to evict a seat only if all of these conditions hold:
+//!
+//! - Every other relay that this relay hears also misses the seat.
+//! - No other seat receives pulses from the suspected seat.
+//! - The downing strategy would keep the side that remains.
+//!
+//! Partial partitions are thus left to downing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -181,6 +189,9 @@ fn status(relay: &Relay, uid: Uid) -> Option<&Echo> {
 }
 
 /// Returns the floor and the limit of the next range of fencing tokens.
+///
+/// Without ranges, a seat could only take the highest token that the other seats report, plus one,
+/// which fails if every node that knew the last token is gone.
 ///
 /// The members of a new roster report the limits of their former rosters. Its range begins above
 /// all of them, and therefore waits for their answers.

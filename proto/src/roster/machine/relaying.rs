@@ -1,4 +1,14 @@
 //! The duties of a relay: sending pulses, granting leases, and dialling silent seats.
+//!
+//! A seat acts as a relay while it hears fewer than three older relays, so normally the three
+//! oldest seats are the relays. A seat that reaches the lease backend does not count relays that
+//! have a quorum but grant nothing, so one member with the backend is enough to keep the cluster
+//! serving.
+//!
+//! A relay sends a pulse every 3/14 of a lease (150 ms by default). Each answer to a pulse carries
+//! a reading of the seat's clock. The relay sends that reading back, together with the time that
+//! remained of its own lease when the answer arrived. The seat adds the two, so its lease never
+//! outlasts the relay's, and the clocks need not agree. A seat needs grants from only one relay.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

@@ -1,4 +1,20 @@
 //! Voting: proposing a change, deciding it, and noticing that no decision is possible any more.
+//!
+//! A change may affect any number of seats. To save a round trip, the oldest seat skips the first
+//! phase of Paxos for its first proposal, unless the proposal removes a seat.
+//!
+//! A node downs itself when it learns of its eviction, or when so many voters are gone that no
+//! quorum is possible.
+//!
+//! # Ties
+//!
+//! Without a lease backend, exactly half of the voters are a quorum if they include the oldest.
+//! With a backend, the backend breaks ties instead of age, and granting a lease needs more than
+//! half of the voters. After an even split, the half that wins the backend's lease `tie/ID/EPOCH`
+//! may decide the next epoch.
+//!
+//! A seat that has requested the tie lease always ends the epoch, with an empty change if the split
+//! has healed, because the same tie lease would otherwise decide the next split too.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -8,6 +8,17 @@
 //! Only those who can serve renew the leases, and everyone else [watches](crate::lease::watch)
 //! them. A renewal never takes a lease, so the members that an ended cluster leaves behind cannot
 //! block the next cluster.
+//!
+//! | Rule | Reason |
+//! |---|---|
+//! | The release waits for the closing roster's hold | An evicted seat may still have a grant |
+//! | Half of the voters keep renewing the cluster's lease until they have lost the tie | They may still continue with their in-memory state |
+//! | A read of an overdue lease also makes an update, and undoes it. A member with a quorum never takes the lease. | A database that answers reads but refuses writes would otherwise end a healthy cluster |
+//! | A newcomer renews nothing until it is `Up` or has a seat | The newcomer does not know whether its cluster has a roster |
+//!
+//! The leases of entity kinds remain, because clusters with seeds can use the same database. The
+//! roster's lease already separates the clusters that share a URL and a system, so these clusters
+//! hold the leases of kinds under the same name, and a successor does not wait for them.
 
 mod duty;
 mod machine;

@@ -4,6 +4,8 @@
 //! The wait is limited, because a connection may hang. On a slow network, renewals must overlap
 //! instead, or the lease would end between two answers. A queue makes the latency grow from one
 //! answer to the next, and a slow network does not.
+//!
+//! A late answer still counts. After 2 s without any answer, later requests use a new connection.
 
 use std::time::{Duration, Instant};
 

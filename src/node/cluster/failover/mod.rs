@@ -2,6 +2,35 @@
 //!
 //! The driver runs within the membership task, so that an eviction and the resulting `Down` status
 //! are published together. It has its own inbox, which the task serves before any gossip.
+//!
+//! # The backend's leases
+//!
+//! With a lease backend, only the cluster that holds both of these leases runs work:
+//!
+//! | Lease | Holder | Renewed by |
+//! |---|---|---|
+//! | `cluster/SYSTEM` | The cluster's ID | Every member, also while the cluster has no work (`formation_lease.rs`) |
+//! | `roster/SYSTEM`, the *anchor* | The roster's ID | The relays, while they have a quorum and the cluster's lease |
+//!
+//! Both leases last 15 s, and are renewed every 5 s. **A relay's grants end at most 10 s after the
+//! relay requested its last successful renewal of either lease.** A database URL has shorter times
+//! (`database_leases/`).
+//!
+//! The roster records the anchor's fencing token. If a renewal returns another token, a second
+//! cluster has run in the meantime, and all members of the first cluster rejoin. When a roster
+//! closes, its members release the anchor after the hold.
+//!
+//! A node runs no work before its roster is active and has the anchor. The exception is a cluster
+//! that cannot have a roster. A node is exempt from the anchor from the time it learns of such a
+//! cause until the next roster is active, so that running work survives both changes.
+//!
+//! # Nodes of the released version
+//!
+//! A relay of version 06f4296f needs the anchor only with its setting `failover.exclusive`, and the
+//! cluster's lease only while its cluster misses a node. A current relay needs both, and so
+//! excludes either kind of released cluster. Current nodes omit that setting from the handshake,
+//! which compares only the keys that both sides have. A mixed cluster has the guarantee of its
+//! released relays.
 
 mod handle;
 mod members;

@@ -1,4 +1,8 @@
 //! Relays the outcome of a forwarded ask to the original caller.
+//!
+//! A typed caller receives a relayed reply in the format and version that the relaying node
+//! accepts, and an untyped caller receives the newest version. A relayed ask waits as long as its
+//! caller does, up to an hour.
 
 use std::sync::Arc;
 use std::time::Duration;

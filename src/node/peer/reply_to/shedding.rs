@@ -10,8 +10,17 @@
 //! ```
 //!
 //! The *period* is the longest timeout that was missed, and at least a second. The asks behind a
-//! single stall expire within that time. A slow handler may answer late for longer, so shedding
-//! also requires that the waiting time has not fallen over the period.
+//! single stall expire within that time. A slow handler may answer late for longer while its queue
+//! shrinks, so shedding also requires that the waiting time has not fallen over the period. A queue
+//! that recovers slowly would otherwise refuse asks that it can answer.
+//!
+//! An ask that has waited for a quarter of its timeout reports to its queue when its reply handle
+//! is dropped. The queue thus learns of late answers even with group commit or concurrent handlers,
+//! and other asks cost only a comparison.
+//!
+//! An ask is spared if its timeout exceeds the longest missed timeout by an eighth. If that ask is
+//! late too, its timeout becomes the longest. A shed ask fails with `MailboxFull`, because every
+//! release reads that reason as "did not run".
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -2,7 +2,9 @@
 //!
 //! Only members are asked, and only over authenticated links. A member can write to the directory,
 //! so its word grants nothing that it could not grant otherwise. A joining node knows no members
-//! yet, and asks the nodes whose recent rows prove the same ability.
+//! yet, but must accept the key of a member whose row is outdated. The node asks the linked nodes
+//! whose rows it has found recent within the last 15 s, because such a row proves the same ability.
+//! A revoked process has no such row.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

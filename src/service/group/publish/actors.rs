@@ -1,7 +1,8 @@
 //! Publishing to the actors that have joined a group, with one copy for each node.
 //!
 //! The copy goes straight from the publisher, also from a client, so that each actor's `only_from`
-//! applies to the publisher.
+//! and a sink see the real sender. The copies have no flow control, because one slow actor would
+//! hold back all others.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -6,8 +6,30 @@
 //!    └─▶ one copy for each node with joined actors ─▶ their mailboxes
 //! ```
 //!
-//! A subscribing node keeps a session with each member, through which it sends its interests and
-//! receives numbered batches. `docs/internals/messaging.md` describes the protocol.
+//! A subscribing member keeps a *session* with each other member, and a client keeps one with its
+//! relay. The subscribing node sends its *interests* in *rounds*: asks that list the groups and
+//! labels that were added or removed, or that are empty every 2 s. A relay counts the interests of
+//! its clients as its own, and answers a client's round once the other members have confirmed them.
+//! A member without interests has no sessions, whereas a client keeps its session from its first
+//! use on.
+//!
+//! Interests stay out of the shared state for two reasons. `subscribe` must learn that each member
+//! knows the interest, which takes a round trip anyway. Each ended subscription would leave a
+//! tombstone for a day. Labels travel as single changes, so a group needs no limit of its own for
+//! them.
+//!
+//! The publishing member copies each message into the *feed* of each interested session. A feed
+//! holds 4 MiB, and sends numbered batches of up to 32 KiB. Gaps arise as follows:
+//!
+//! | Loss | Detection |
+//! |---|---|
+//! | The feed is full, or a commit is in doubt | The member writes a gap in place of the messages. |
+//! | A batch is lost | The next batch has the wrong number. If a round reports fewer batches than were sent, the member sends another batch, so the loss of the last batch is noticed too. |
+//! | A round fails, or a batch was lost | The subscribing node opens a new session, and marks all interests as *late*. A member that has ever published answers a late interest with a gap, and a relay always does. |
+//! | No session can be opened | All subscriptions get a gap every 10 s, and the node logs a warning. |
+//! | A member has not confirmed an interest after 2 s | `subscribe` returns, and the interest becomes late for that member. |
+//! | A member is downed or removed, or this node has joined | The subscribing node gives a gap to all its subscriptions and clients. A downed member may still be publishing, so another gap follows after twice the time that an isolated member takes to down itself. |
+//! | A client's new relay is behind its old relay | Members number their messages, and the client replaces those that it may have seen by a gap. |
 
 mod actors;
 mod budget;
