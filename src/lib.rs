@@ -255,7 +255,6 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 mod manual {
     #[doc = include_str!("../README.md")]
     struct Readme;
-    #[cfg(feature = "kameo")]
     #[doc = include_str!("../docs/quickstart.md")]
     struct Quickstart;
     #[doc = include_str!("../docs/tutorial.md")]
@@ -335,26 +334,4 @@ mod manual {
     struct ReferenceSecurity;
     #[doc = include_str!("../docs/reference/performance.md")]
     struct ReferencePerformance;
-    #[doc = include_str!("../docs/internals/architecture.md")]
-    struct InternalsArchitecture;
-    #[doc = include_str!("../docs/internals/messaging.md")]
-    struct InternalsMessaging;
-    #[doc = include_str!("../docs/internals/membership.md")]
-    struct InternalsMembership;
-    #[doc = include_str!("../docs/internals/failover.md")]
-    struct InternalsFailover;
-    #[doc = include_str!("../docs/internals/entities.md")]
-    struct InternalsEntities;
-    #[doc = include_str!("../docs/internals/storage.md")]
-    struct InternalsStorage;
-    #[doc = include_str!("../docs/internals/layouts.md")]
-    struct InternalsLayouts;
-    #[doc = include_str!("../docs/internals/named-fields.md")]
-    struct InternalsNamedFields;
-    #[doc = include_str!("../docs/internals/simulation.md")]
-    struct InternalsSimulation;
-    #[doc = include_str!("../docs/internals/wire-format.md")]
-    struct InternalsWireFormat;
-    #[doc = include_str!("../docs/internals/compatibility.md")]
-    struct InternalsCompatibility;
 }

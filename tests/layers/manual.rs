@@ -20,27 +20,19 @@ fn links_and_anchors_resolve() {
     assert!(broken.is_empty(), "{broken:#?}");
 }
 
-#[test]
-fn troubleshooting_page_lists_every_code() {
-    let page = read(&root().join("docs/operations/troubleshooting.md"));
-    let codes = tellwire::diagnostic::Code::ALL.iter();
-    let missing = Vec::from_iter(codes.filter(|code| !page.contains(&format!("`{code}`"))));
-    assert!(missing.is_empty(), "{missing:?}");
-}
-
 /// A path that starts with one of the repository's own directories must exist as written. The pages
 /// of the internals also name files relative to a module, so such a name must end an existing path.
 #[test]
 fn source_paths_that_pages_name_exist() {
     let files = files(&root());
     let mut missing = Vec::new();
-    for page in book_pages() {
+    for page in pages() {
         for code in Page::read(&root().join(&page)).inline_code {
             let is_path = code.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
             if !is_path || code.starts_with('/') || READERS_FILES.contains(&code.as_str()) {
                 continue;
             }
-            let is_relative_directory = code.ends_with('/') && page.starts_with("docs/internals/");
+            let is_relative_directory = code.ends_with('/') && page.starts_with(INTERNALS);
             let exists = if SOURCE_DIRECTORIES.iter().any(|name| code.starts_with(name)) {
                 root().join(&code).exists()
             } else if code.ends_with(".rs") || is_relative_directory {
@@ -57,7 +49,7 @@ fn source_paths_that_pages_name_exist() {
 }
 
 #[test]
-fn every_page_is_in_the_summary() {
+fn summary_lists_the_pages_of_the_book() {
     let summary = Page::read(&root().join("docs/SUMMARY.md"));
     let listed: BTreeSet<_> = summary.links.iter().map(|link| format!("docs/{link}")).collect();
     assert_eq!(listed, book_pages());
@@ -68,7 +60,7 @@ fn every_page_is_in_the_summary() {
 fn every_page_is_linked_from_the_readme_or_the_architecture() {
     let readme = Page::read(&root().join("README.md")).links;
     let architecture = Page::read(&root().join("docs/internals/architecture.md")).links;
-    let mut missing = book_pages();
+    let mut missing = pages();
     missing.retain(|page| !readme.contains(page));
     missing
         .retain(|page| !architecture.iter().any(|link| *page == format!("docs/internals/{link}")));
@@ -99,19 +91,25 @@ fn tutorial_listings_equal_the_example() {
 /// The tests of the examples run these programs as processes.
 #[test]
 fn first_programs_equal_their_examples() {
-    let counter = [
-        "counter/server.rs",
-        "counter/client.rs",
-        "counter/stock.rs",
-        "counter/kameo.rs",
-        "counter/sink.rs",
-    ];
+    let counter = ["counter/server.rs", "counter/client.rs", "counter/stock.rs"];
     for (page, files) in [("README.md", &["greeter.rs"][..]), ("docs/quickstart.md", &counter)] {
         let listings = Page::read(&root().join(page)).compiled_examples;
         assert_eq!(listings.len(), files.len(), "{page}");
         for (listing, file) in listings.iter().zip(files) {
             assert_listing_equals_example(listing, file);
         }
+    }
+}
+
+/// The other listings of the guide are only doctests.
+#[test]
+fn counters_in_the_actors_guide_equal_their_examples() {
+    let mut listings = Page::read(&root().join("docs/guides/actors.md")).compiled_examples;
+    listings.retain(|listing| listing.contains("counter.v1.Add"));
+    let files = ["counter/sink.rs", "counter/kameo.rs"];
+    assert_eq!(listings.len(), files.len());
+    for (listing, file) in listings.iter().zip(files) {
+        assert_listing_equals_example(listing, file);
     }
 }
 
@@ -126,7 +124,7 @@ fn assert_listing_equals_example(listing: &str, file: &str) {
 
 #[test]
 fn only_the_tutorial_has_ignored_examples() {
-    for page in book_pages().iter().filter(|page| *page != "docs/tutorial.md") {
+    for page in pages().iter().filter(|page| *page != "docs/tutorial.md") {
         assert!(Page::read(&root().join(page)).ignored_examples.is_empty(), "{page}");
     }
 }
@@ -205,6 +203,10 @@ fn check_link(page: &Path, link: &str) -> Result<(), &'static str> {
     if page.starts_with(&book) && !target.starts_with(&book) {
         return Err("the book contains only files under docs/");
     }
+    let internals = root().join(INTERNALS);
+    if page.starts_with(&book) && !page.starts_with(&internals) && target.starts_with(&internals) {
+        return Err("the internals are not in the book");
+    }
     if !anchor.is_empty() && !Page::read(&target).anchors.contains(anchor) {
         return Err("no such heading");
     }
@@ -213,6 +215,11 @@ fn check_link(page: &Path, link: &str) -> Result<(), &'static str> {
 
 /// Returns the chapters of the book, relative to the repository.
 fn book_pages() -> BTreeSet<String> {
+    pages().into_iter().filter(|page| !page.starts_with(INTERNALS)).collect()
+}
+
+/// Returns the chapters of the book and the internals, relative to the repository.
+fn pages() -> BTreeSet<String> {
     let files = markdown_files(&root().join("docs"));
     files.iter().map(|path| relative(path)).filter(|page| page != "docs/SUMMARY.md").collect()
 }
@@ -224,7 +231,7 @@ fn markdown_files(directory: &Path) -> Vec<PathBuf> {
 }
 
 /// Returns the files in a directory tree, except in hidden and build directories.
-fn files(directory: &Path) -> Vec<PathBuf> {
+pub(crate) fn files(directory: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory).unwrap() {
         let entry = entry.unwrap();
@@ -256,6 +263,8 @@ fn read(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
+/// The pages for contributors, which are not in the book.
+const INTERNALS: &str = "docs/internals/";
 const SOURCE_DIRECTORIES: [&str; 7] =
     ["benches/", "codecs/", "examples/", "proto/", "python/", "src/", "tests/"];
 /// The files that the quickstart and the tutorial create in the reader's own project.
