@@ -13,6 +13,9 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod code_reference;
+#[path = "../common/generated.rs"]
+mod generated;
 mod manual;
 mod settings_reference;
 mod workflows;

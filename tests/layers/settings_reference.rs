@@ -1,15 +1,14 @@
 //! Generates `docs/reference/settings.md`: names and values come from the serialized presets, and
 //! descriptions from the doc comments.
 
-#[path = "../common/generated.rs"]
-mod generated;
-
 use std::fs;
 
 use serde_json::Value;
 use tellwire::Settings;
 use tellwire::membership::ClusterSettings;
 use tellwire::settings::Preset;
+
+use crate::generated;
 
 #[test]
 fn settings_reference_is_current() {
