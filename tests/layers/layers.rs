@@ -16,6 +16,7 @@
 mod code_reference;
 #[path = "../common/generated.rs"]
 mod generated;
+mod guarantees;
 mod manual;
 mod settings_reference;
 mod workflows;
