@@ -584,9 +584,9 @@ impl Cluster {
     /// - When the partition heals, the smaller side rejoins. If the sides have downed each other
     ///   and meet within about 10 s, before the removals, all nodes rejoin.
     ///
-    /// The command is always carried out. The method returns one warning for each consequence that
-    /// applies, and the node logs these warnings at WARN level. The list is empty if the member is
-    /// known to have stopped.
+    /// The method downs the member regardless of these risks. It returns one warning for each risk
+    /// that applies, and the node logs these warnings at WARN level. The list is empty if the
+    /// member is known to have stopped.
     ///
     /// The method returns once this node has made the change. Gossip informs the other members.
     ///
