@@ -11,18 +11,19 @@
 //! The rule applies to `cluster/SYSTEM` and `roster/SYSTEM`. The watched time counts only while the
 //! database accepts writes, and need not be consecutive.
 //!
-//! - A quorum of the roster renews both leases every second for 10.5 s, and relies on a renewal for
-//!   6 s. With several members, the 10.5 s grow by as much as the time before an eviction is
-//!   raised, for example with `failover.silence`.
-//! - A cluster without a roster renews the cluster's lease for 15 s, as with any other backend.
+//! - A quorum of the roster renews both leases every second. Each renewal asks for a duration of
+//!   10.5 s, and the quorum relies on it for 6 s. With several members, a setting that delays
+//!   evictions, such as a higher `failover.silence`, adds the same delay to the 10.5 s.
+//! - A cluster without a roster asks for a duration of 15 s when it renews the cluster's lease, as
+//!   with any other backend.
 //! - The member that closes the roster, or the last member of a cluster without one, releases the
 //!   leases. A shutdown retries until its deadline, and reports a failure.
 //! - A starting or downed node, and a member without a quorum, reads the leases four times per
 //!   second. The node that takes the cluster's lease forms the next cluster, and the remaining
 //!   members of the previous cluster rejoin.
-//! - A *stray*, which has seen renewals for 5 s without an answer from a member, watches for
-//!   `failover.stray_wait` instead of 5.5 s. In its first 30 s, a stray still takes a released
-//!   lease at once.
+//! - A *stray* is a node that has seen renewals for 5 s without an answer from a member. A stray
+//!   watches for `failover.stray_wait` instead of 5.5 s. In its first 30 s, a stray still takes a
+//!   released lease at once.
 //!
 //! | Rule | Reason |
 //! |---|---|

@@ -8,9 +8,9 @@
 //!          no new messages from peers              no new messages at all
 //! ```
 //!
-//! Before that, the node hands off its entities and announces that it is leaving. Entities wait for
-//! messages that are still in flight from peers; for a peer that was just partitioned, this takes
-//! about 10 s.
+//! Before the actors finish their work, the node hands off its entities and announces that it is
+//! leaving. Entities wait for messages that are still in flight from peers; for a peer that was
+//! just partitioned, this takes about 10 s.
 
 use std::fmt;
 use std::process::{ExitCode, Termination};

@@ -3,7 +3,9 @@
 //! The store keeps each index exact, whoever writes the states:
 //!
 //! - Every write of a state replaces the entity's entries in all *registered* indexes of its kind.
-//!   For an index that the writer does not know, the new entry is the [`PLACEHOLDER`].
+//!   For an index that the writer does not know, the new entry is the [`PLACEHOLDER`]. In
+//!   PostgreSQL, a trigger writes the placeholders for writers that bypass the current write
+//!   function, such as an SQL edit.
 //! - A *build* visits the states that were written before the registration.
 //! - An index is complete if its build has finished and it has no placeholder. A query checks that
 //!   in the snapshot from which it reads.

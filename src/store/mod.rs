@@ -265,8 +265,9 @@ impl Store {
     /// GB.
     ///
     /// The log records each new store. If the program starts before the store's disk is mounted,
-    /// this method creates an empty store in the mount point, unless `path` is a symbolic link to
-    /// the file.
+    /// this method creates an empty store in the mount point. To prevent that, pass a symbolic link
+    /// to the file, because this method refuses a dangling link. For the first start, create an
+    /// empty file at the link's target.
     ///
     /// # Compaction
     ///

@@ -119,6 +119,10 @@ pub enum StopCause {
     /// The other members removed the node while the node was out of contact.
     Removed,
     /// The node's cluster dissolved to merge into a larger or older cluster.
+    ///
+    /// With a database URL, a joining member also stops with this cause if the last full members
+    /// leave before it has a seat in the roster. That is no failure, so the node rejoins even with
+    /// `WhenDowned::ShutDown`.
     Merged,
 }
 

@@ -488,8 +488,9 @@ impl Cluster {
     /// form a cluster only once. With a lease backend, that permission lapses after 20 s without
     /// obtaining the lease.
     ///
-    /// A mistyped seed is harmless, because the next call replaces it. To undo a call that has
-    /// reached a member by mistake, restart the member.
+    /// A mistyped seed in any other call is harmless, because the original seeds remain, and the
+    /// next call replaces the mistyped seed. To undo a call that was made on a member by mistake,
+    /// restart the member.
     ///
     /// # Errors
     ///

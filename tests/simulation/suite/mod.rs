@@ -12,8 +12,9 @@
 //! events. For example, only ordinary operations such as deploys must lose no tell. Successive
 //! seeds therefore use different groups.
 //!
-//! `calendar`, `campaigns` and `outages` are separate applications. The other modules add a feature
-//! and its checks to the main application.
+//! `calendar`, `campaigns`, `limits`, `outages` and `publish` are separate applications. `billing`,
+//! `payments`, `statements` and `tickets` each add a feature and its checks to the main
+//! application.
 //!
 //! Only `campaigns` deploys changed types. The suite does not use shared state, death watch or
 //! cron. No index is retired, and each index build fits into one page. The suite does not replace

@@ -49,7 +49,8 @@ pub(super) enum Property {
     /// A query returns matching states in order, and omits no entity that has matched throughout.
     /// In the end, each declared index is complete, and equals a recomputation.
     Indexing,
-    /// An observer sees no uncommitted, older or repeated state, and reaches the final state.
+    /// An observer sees no uncommitted, older or repeated state, and reaches the final state. After
+    /// the faults, a commit arrives within 4 s.
     Observation,
     /// A purged entity has no state, stored message or stored reply, and no query returns it. No
     /// outcome brings an erased entity back.

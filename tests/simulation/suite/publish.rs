@@ -1,4 +1,7 @@
 //! Publishing, as subscribers see it that keep a view: subscribe, read, and read again at a gap.
+//!
+//! Each host and an entity publish consecutive numbers. No number may arrive twice, or after a hole
+//! without a gap. After the faults, all views and lists of labels must be complete.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -9,10 +9,10 @@
 //! No decision is made until the lease request has been answered. A strategy depends only on its
 //! view, so the answer is passed to the strategy as part of the view.
 //!
-//! Both halves suspend their singletons and entities until then. The loser downs itself, even if it
-//! reaches the backend only an hour later. After a failover of the backend to an asynchronous
-//! standby, both halves can hold the lease until they meet, and a leased singleton may run twice
-//! for a few seconds.
+//! While the backend does not answer, both halves suspend their singletons and entities. The loser
+//! downs itself, even if it reaches the backend only an hour later. After a failover of the backend
+//! to an asynchronous standby, both halves can hold the lease until they meet, and a leased
+//! singleton may run twice for a few seconds.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

@@ -14,8 +14,9 @@
 //!      |<== gossip ===========================>|
 //! ```
 //!
-//! Two things wait for the connection: the first member of a new data centre, and the move of a
-//! singleton that is not limited to a data centre.
+//! Two things wait until the data centres are connected again: the first member of a new data
+//! centre, and the move of a singleton that is not limited to a data centre. A separation also has
+//! these consequences:
 //!
 //! - If all nodes of a separated data centre stop or restart at once, they wait for the other data
 //!   centres, unless they include a first seed without a members file.

@@ -10,13 +10,13 @@
 //! beside that role. A node that replaces its former cluster after a downing does not announce the
 //! role, unless the node had the role before.
 //!
-//! On one machine, all seeds may restart while other members keep running. Members that have lost
-//! the first seed therefore ask for it four times per second, which lets an earlier cluster answer
-//! within the second for which a new cluster delays its work. Across machines, three members keep
-//! asking for a sole seed in the same way.
+//! On one machine, all seeds may restart while other members keep running. The founder therefore
+//! delays its first work for a second, as it would after a downing. Each contact with another
+//! cluster during the delay extends the delay to the detection time.
 //!
-//! On one machine, the founder delays the first work as it would after a downing, for a second.
-//! Each contact with another cluster during the delay extends the delay to the detection time.
+//! Members that have lost the first seed ask for it four times per second, so that an earlier
+//! cluster makes contact within the delay. Across machines, three members keep asking for a sole
+//! seed in the same way.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -146,8 +146,8 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     ///
     /// The kind's coordinator, a singleton on the oldest host, assigns the shards so that the shard
     /// counts of the hosts differ by at most one. A new host receives shards once it is `Up` or
-    /// `WeaklyUp`. At most a tenth of the shards move with active entities each second, and shards
-    /// in which a handler has been running for a second or more move last.
+    /// `WeaklyUp`. Each second, at most a tenth of all shards are moved while they have active
+    /// entities. Shards in which a handler has been running for a second or more move last.
     ///
     /// During a rolling update, shards are balanced only among hosts with the same `app_version`,
     /// and only once the set of hosts has been stable for 20 s.
@@ -332,8 +332,9 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// have seen its state fail too. However, a handler's direct side effects, such as an HTTP
     /// request, may now depend on earlier turns that are never stored.
     ///
-    /// Group commit is the default for a [`PersistentEntity`] and for a protocol, but because of
-    /// those side effects not for a closure or a custom actor.
+    /// Group commit is the default for a [`PersistentEntity`] and for a protocol. It is not the
+    /// default for a closure or a custom actor, because such a side effect cannot be undone if the
+    /// commit fails.
     ///
     /// [`PersistentEntity`]: crate::entity::PersistentEntity
     pub fn group_commit(mut self) -> Self {

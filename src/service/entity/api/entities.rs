@@ -52,9 +52,9 @@ use crate::service::singleton::Singleton;
 /// - The new owner cannot decode the state. The transfer normally fails, and the shard stays. In a
 ///   stopping host's last attempt, only that state is lost, and the new owner reports
 ///   `entity.state_failed`.
-/// - The leaving node is downed, or is the only node that cannot reach the oldest host. As after a
-///   timeout, the log gives the number of lost states, and `ShutdownReport::is_clean` returns
-///   `false`.
+/// - The leaving node is downed, or is the only node that cannot reach the oldest host. As when the
+///   handoff does not finish in time, the log gives the number of lost states, and
+///   `ShutdownReport::is_clean` returns `false`.
 /// - The node expects to lose a partition, and stops its entities. If the node remains a member
 ///   after all, the entities start again.
 ///

@@ -5,6 +5,10 @@
 //! with a lease backend. Besides `Exclusivity`, `OneCluster` and `Progress`, a run checks
 //! `Liveness`, `Precedence` and `Independence`. `Liveness` applies after a fault has lasted for two
 //! minutes, and lapses once an outsider has had the database to itself for 6 s.
+//!
+//! Some seeds use only a database URL, a named data centre, or a host without failover. After lost
+//! commits, two clusters may overlap for 10 s, and `Durability` does not apply. A run with a host
+//! without failover checks neither `Liveness`, `Exclusivity` nor `OneCluster`.
 
 mod checks;
 

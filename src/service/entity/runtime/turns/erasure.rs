@@ -7,7 +7,8 @@
 //! The rows are not indexed by sender, because that would slow every request for the sake of a rare
 //! operation. An erasure searches the stored messages of all kinds instead.
 //!
-//! A tombstone would avoid the search too, but would keep the erased key in the store.
+//! A tombstone for the erased entity would avoid the search, but would keep the erased key in the
+//! store.
 
 use std::sync::Arc;
 

@@ -230,7 +230,9 @@ impl RowView {
     /// Returns the operation that removes all rows of a collection, or `None` if it has no rows.
     /// `own` are the writes of the turn, which are captured before this call returns.
     ///
-    /// The operation names each row, so the collection is empty after the commit.
+    /// The operation names each row, so the collection is empty after the commit. The store thus
+    /// needs no marker for a cleared collection, and `MAX_CLEARED_ROWS` bounds the size of the
+    /// commit.
     pub(crate) fn removal_of_all<'a>(
         &'a self,
         turn: u64,

@@ -66,7 +66,8 @@ pub(crate) enum Admission {
     MarkWithBatch,
     /// Mark the message immediately before its handler runs, and commit its outcome at once.
     MarkAlone,
-    /// Like `MarkAlone`, but while no other isolated message runs.
+    /// Like `MarkAlone`, but while no other isolated message runs. An entity that waits for the
+    /// isolation keeps serving its mailbox.
     Isolate,
     /// Do not run the handler, and apply [`Event::TooManyCrashes`].
     GiveUp,

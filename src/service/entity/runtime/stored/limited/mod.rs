@@ -9,7 +9,8 @@
 //!
 //! Each attempt is a turn of its own, with its own context and commit. Tasks have no state, so the
 //! turns of one key cannot conflict. Only the key's entity starts attempts and ends cancelled
-//! tasks, so neither can overtake the other.
+//! tasks, so neither can overtake the other. The attempts count as turns of the shard, so handoffs
+//! treat them like other tasks.
 //!
 //! Every request under a shared key is a task. A store may also hold such a task in the format of a
 //! request.
