@@ -420,7 +420,7 @@ impl NodeBuilder {
     ///
     /// A node without seeds does not join a cluster on its own, but forms a cluster when another
     /// node first uses it as a seed. If more than one node must be discoverable, give every node
-    /// the same list. An empty list is equivalent to no seeds.
+    /// the same list. An empty list is equivalent to no seeds. The list may have up to 64 entries.
     ///
     /// A string may contain several seeds, separated by commas or white space. A seed need not be
     /// spelled as its node advertises itself. Host names are resolved again in each round, and all

@@ -38,7 +38,8 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     ///
     /// `values` must be a pure function of the state. Its result is committed together with the
     /// state, so a query is never out of date. To leave a state out, return no value. The hosts
-    /// build a new index in the background, and delete an index a day after its last host.
+    /// build a new index in the background, and delete an index that no host has declared for a
+    /// day.
     ///
     /// If a deploy changes the values of existing states, queries on the index fail from the time
     /// at which a host notices that, until the hosts have rebuilt the index after the deploy. To
