@@ -28,7 +28,7 @@ RELEASE_ENVIRONMENT = {
 }
 
 # The command that builds each program of the release. Both use the same build of the library.
-OPTIONS = ["--quiet", "--locked", "--package=tellwire", "--features=cli,postgres"]
+OPTIONS = ["--quiet", "--locked", "--package=tellwire", "--features=cli,kubernetes,postgres"]
 RELEASE_COMMANDS = {
     # The node is a binary, because an example would need the dev-dependencies.
     "mixed_node": ["cargo", "rustc", *OPTIONS, "--bin=mixed_node", "--", "--cfg=released"],

@@ -4,13 +4,15 @@
 The old version is the release, which is built from the git history. The new version is built from
 the working tree. Each command line operates a cluster with nodes of both versions. The checks rely
 on exit codes, JSON keys and addresses, not on wording. Then entity hosts of both versions share a
-database, through deploys and rollbacks.
+database, through deploys and rollbacks. A singleton also goes through them with Kubernetes leases,
+if `TELLWIRE_KUBERNETES` names a directory with `etcd` and `kube-apiserver`.
 
 With `--build`, the script only builds the release.
 """
 
 import argparse
 import json
+import os
 import signal
 import socket
 import subprocess
@@ -19,9 +21,11 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
+from pathlib import Path
 from typing import Any, Protocol
 
 from builds import build_new, build_release
+from control_plane import start_control_plane
 from layouts import LayoutsScenario
 from ledger import LedgerScenario
 from load import LoadScenario
@@ -314,6 +318,7 @@ def run_scenarios(old: Version, new: Version) -> None:
             Scenario(own, other, cleanup).run()
     with ExitStack() as cleanup:
         MembersFilesScenario(old, new, cleanup).run()
+    run_kubernetes_scenarios(old, new)
     for scenario in DATABASE_SCENARIOS:
         with ExitStack() as cleanup:
             url = start(new, cleanup, "--database").address
@@ -321,6 +326,17 @@ def run_scenarios(old: Version, new: Version) -> None:
                 print("SKIPPED shared database: PostgreSQL is not installed")
                 return
             scenario(old, new, url, cleanup).run()
+
+
+def run_kubernetes_scenarios(old: Version, new: Version) -> None:
+    programs = os.environ.get("TELLWIRE_KUBERNETES")
+    if not programs:
+        print("SKIPPED Kubernetes leases: TELLWIRE_KUBERNETES is not set")
+        return
+    for exclusive in ("false", "true"):
+        with ExitStack() as cleanup:
+            url = start_control_plane(Path(programs), cleanup)
+            SingletonScenario(exclusive, old, new, url, cleanup).run()
 
 
 def main() -> None:

@@ -1,10 +1,12 @@
 //! A host of a singleton, in a cluster with a lease backend.
 
 use std::error::Error;
-use std::fs::OpenOptions;
+use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
+use std::path::Path;
 use std::time::Duration;
 
+use tellwire::kubernetes::Api;
 use tellwire::membership::{ClusterSettings, MemberStatus};
 use tellwire::node::{Actor, Context};
 use tellwire::time::Schedule;
@@ -23,7 +25,8 @@ struct Writer {
 }
 
 /// `backend` is `url` for a database URL. Otherwise the node has seeds, and `backend` is the value
-/// of `failover.exclusive` in the released version.
+/// of `failover.exclusive` in the released version. The leases of such a node are in the database
+/// at `url`, or in Kubernetes if `url` is `kubernetes:FOLDER`.
 pub(super) async fn run(
     backend: &str,
     url: &str,
@@ -38,8 +41,11 @@ pub(super) async fn run(
     } else {
         #[cfg(released)]
         let builder = builder.setting("failover.exclusive", backend)?;
-        let leases = Store::connect(url).await?.leases();
-        builder.listen(endpoint()).allow_plaintext().seeds(seeds.to_vec()).lease(leases)
+        let builder = builder.listen(endpoint()).allow_plaintext().seeds(seeds.to_vec());
+        match url.strip_prefix("kubernetes:") {
+            Some(folder) => builder.lease(api(Path::new(folder))?.leases()),
+            None => builder.lease(Store::connect(url).await?.leases()),
+        }
     };
     let node = builder.start().await?;
     let (log, version) = (log.to_owned(), std::env::var("MIXED_VERSION")?);
@@ -63,6 +69,12 @@ pub(super) async fn run(
     }
     let report = node.shutdown(TIMEOUT).await;
     if report.is_clean() { Ok(()) } else { Err(format!("{report:?}").into()) }
+}
+
+/// Returns a client for the API server whose files `control_plane.py` has written to `folder`.
+fn api(folder: &Path) -> Result<Api, Box<dyn Error>> {
+    let server = fs::read_to_string(folder.join("server"))?;
+    Ok(Api::new(&server, folder.join("server.crt"), folder.join("token"), "default")?)
 }
 
 impl Actor<u64> for Writer {
