@@ -9,6 +9,7 @@ use tellwire::membership::gossip::{Gossip, GossipForm, RemovalTime};
 use tellwire::membership::pdu::{Admission, Beat, MembershipPdu, SharedSettings};
 use tellwire::membership::profile::{Label, Profile};
 use tellwire::membership::summary::ClusterSummary;
+use tellwire::membership::voters::VoterSet;
 
 /// The values from which the PDUs are built.
 pub(crate) struct SamplePdus {
@@ -53,6 +54,10 @@ impl SamplePdus {
             MembershipPdu::ExitingConfirmed { node: from() },
             MembershipPdu::Card { from: from(), card: summary.clone() },
             MembershipPdu::Returning { from: from(), cluster },
+            MembershipPdu::Voters {
+                from: from(),
+                sets: Vec::from_iter(VoterSet::new(summary.contacts.clone())),
+            },
             MembershipPdu::Offer { from: from(), to: cluster, card: summary.clone(), removed },
             MembershipPdu::Promise { from: from(), to: cluster, card: summary.clone() },
             MembershipPdu::Move { from: from(), cluster, into: summary },

@@ -69,8 +69,7 @@ async fn first_seed_with_members_file_forms_no_cluster_alone() {
     };
     let nodes = [start(0).await, start(1).await, start(2).await];
     wait_for_cluster(&nodes.iter().collect::<Vec<_>>()).await;
-    let is_written =
-        |n| std::fs::read_to_string(path(n)).is_ok_and(|text| text.lines().count() == 4);
+    let is_written = |n| listed_members(&path(n)) == 3;
     until("all members files to be written", || (0..3).all(is_written)).await;
     drop(nodes);
     for endpoint in &endpoints {
@@ -121,6 +120,12 @@ async fn node_admitted_to_other_cluster_does_not_reform_former_cluster() {
     assert_eq!(cy.cluster().phase(), Phase::Joining);
 }
 
+/// Returns the number of members in a members file, which may not exist yet.
+fn listed_members(file: &std::path::Path) -> usize {
+    let text = std::fs::read_to_string(file).unwrap_or_default();
+    text.lines().filter(|line| !line.starts_with('#')).count()
+}
+
 /// Simulates a crash of `node`, and waits until its port refuses connections.
 async fn crash(node: Node) {
     let endpoint = format!("tcp://{}", host_port(&node));
@@ -139,7 +144,7 @@ async fn failed_members_file_write_is_retried() {
     wait_for_cluster(&[&ada, &bob]).await;
     assert!(!file.exists());
     std::fs::remove_dir(blocker).unwrap();
-    let is_written = || std::fs::read_to_string(&file).is_ok_and(|text| text.lines().count() == 3);
+    let is_written = || listed_members(&file) == 2;
     until("the members file to list both nodes", is_written).await;
 }
 

@@ -204,11 +204,14 @@ async fn leaving_node_drops_downed_members_from_members_file() {
     };
     let network = Network::builder(3).seeds([0]).each(configure).start().await.unwrap();
     network.members().all_up(3).await;
-    let line_count = || std::fs::read_to_string(&file).unwrap_or_default().lines().count();
-    until(|| line_count() == 1 + 3).await;
+    let listed = || {
+        let text = std::fs::read_to_string(&file).unwrap_or_default();
+        text.lines().filter(|line| !line.starts_with('#')).count()
+    };
+    until(|| listed() == 3).await;
     isolate_last_node(&network).await;
     assert_eq!(network.node(1).unwrap().cluster().leave().await, Ok(StopCause::Left));
-    until(|| line_count() == 1 + 2).await;
+    until(|| listed() == 2).await;
 }
 
 #[tokio::test(start_paused = true)]

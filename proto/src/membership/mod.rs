@@ -131,6 +131,8 @@ pub mod succession_pdu;
 pub mod summary;
 #[doc(hidden)]
 pub mod vector_clock;
+#[doc(hidden)]
+pub mod voters;
 
 mod discovery_responses;
 mod join;

@@ -15,6 +15,7 @@ use super::profile::Profile;
 use super::shared_settings::MAX_SETTINGS;
 pub use super::shared_settings::{Admission, SharedSettings, TooManySettings};
 use super::summary::{ClusterSummary, MAX_CONTACTS};
+use super::voters::{MAX_VOTER_SETS, VoterSet};
 use crate::address::UniqueAddress;
 use crate::codec::{Bincode, Codec, CodecFault};
 
@@ -165,6 +166,15 @@ pub enum MembershipPdu {
         /// The summary of the cluster to join.
         into: ClusterSummary,
     },
+    /// Precedes `Returning`, and limits the groups in which the sender counts toward a new cluster.
+    ///
+    /// Nodes of version 06f4296f discard this PDU.
+    Voters {
+        /// The rejoining node.
+        from: UniqueAddress,
+        /// The sets of voters that may still be running the sender's former cluster.
+        sets: Vec<VoterSet>,
+    },
 }
 
 impl MembershipPdu {
@@ -181,7 +191,8 @@ impl MembershipPdu {
             | Self::Returning { from, .. }
             | Self::Offer { from, .. }
             | Self::Promise { from, .. }
-            | Self::Move { from, .. } => from,
+            | Self::Move { from, .. }
+            | Self::Voters { from, .. } => from,
             Self::Status(status) => &status.from,
             Self::Gossip(envelope) => &envelope.from,
             Self::Heartbeat(beat) | Self::HeartbeatReply(beat) => &beat.from,
@@ -207,7 +218,8 @@ impl MembershipPdu {
             | Self::Card { .. }
             | Self::Returning { .. }
             | Self::Offer { .. }
-            | Self::Promise { .. } => None,
+            | Self::Promise { .. }
+            | Self::Voters { .. } => None,
         }
     }
 
@@ -227,6 +239,11 @@ impl MembershipPdu {
             }
             Self::InitJoinAck { admission: Admission::Incompatible { names }, .. } => {
                 names.truncate(MAX_SETTINGS);
+            }
+            Self::Voters { sets, .. } => {
+                sets.retain(VoterSet::is_valid);
+                sets.truncate(MAX_VOTER_SETS);
+                sets.shrink_to_fit();
             }
             _ => {}
         }
@@ -328,7 +345,7 @@ mod tests {
 
     use super::{
         Admission, Beat, Bincode, Codec, CodecFault, Envelope, MAX_PDU, MembershipPdu, PduError,
-        SharedSettings, Status, decode, encode,
+        SharedSettings, Status, VoterSet, decode, encode,
     };
     use crate::membership::cluster_id::ClusterId;
     use crate::membership::exchange::Version;
@@ -398,6 +415,10 @@ mod tests {
             },
             MembershipPdu::Promise { from: from(), to: cluster, card: summary() },
             MembershipPdu::Move { from: from(), cluster, into: summary() },
+            MembershipPdu::Voters {
+                from: from(),
+                sets: Vec::from_iter(VoterSet::new(summary().contacts)),
+            },
         ]
     }
 
@@ -490,7 +511,7 @@ mod tests {
         #[test]
         fn decoding_arbitrary_bytes_does_not_panic(
             bytes in vec(any::<u8>(), 0..400),
-            kind in 0..17u8,
+            kind in 0..18u8,
         ) {
             decode_and_validate(&bytes);
             // A random first byte is rarely a valid variant tag, so also try a prefix that is
@@ -554,7 +575,7 @@ mod tests {
         r"\x01CYD\xfb\xe8\x03",
     ];
     /// The encoding of one PDU of each variant, in declaration order.
-    const GOLDEN: [&str; 16] = [
+    const GOLDEN: [&str; 17] = [
         r"\x00ADA\x00\x01\x05codec\x02v1",
         r"\x01ADA\x07\x01\x01\x05codec",
         r"\x02ADA",
@@ -571,5 +592,6 @@ mod tests {
         r"\rADA\x07CARD\x01CYD\xfb\xe8\x03",
         r"\x0eADA\x07CARD",
         r"\x0fADA\x07CARD",
+        r"\x10ADA\x01\x01\x11mem://Test@node:2",
     ];
 }

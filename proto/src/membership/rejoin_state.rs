@@ -47,6 +47,8 @@ pub(super) struct RejoinState {
     /// Whether the node knows the former cluster only from before a restart.
     pub(super) is_remembered: bool,
     pub(super) answers: DiscoveryResponses,
+    /// The voters that this node or a contacted node remembers. They are asked, but not awaited.
+    pub(super) referred: BTreeSet<Address>,
 }
 
 /// The group of nodes with which this node may form a cluster, provided that the group is
@@ -82,7 +84,16 @@ impl RejoinState {
         answer_timeout: Duration,
     ) -> Self {
         let answers = DiscoveryResponses::new(self_address.clone(), answer_timeout);
-        Self { self_address, cluster, former, answer_timeout, is_remembered: false, answers }
+        let referred = BTreeSet::new();
+        Self {
+            self_address,
+            cluster,
+            former,
+            answer_timeout,
+            is_remembered: false,
+            answers,
+            referred,
+        }
     }
 
     /// Returns the id of the former cluster.

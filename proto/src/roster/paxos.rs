@@ -54,6 +54,11 @@ impl Acceptor {
         true
     }
 
+    /// Returns the latest accepted change.
+    pub(super) fn accepted(&self) -> Option<&Change> {
+        self.accepted.as_ref().map(|(_, change)| change)
+    }
+
     /// Returns whether the next epoch may have been decided with this voter's help.
     pub(super) fn has_accepted(&self) -> bool {
         self.accepted.is_some()

@@ -220,6 +220,7 @@ impl ClusterPlan {
         {
             Some((MembersFileUse::Rejoin, remembered)) => {
                 let centres = remembered.by_centre();
+                machine.remember_voters(&remembered.voters);
                 machine.handle_remembered_in(
                     now(),
                     seeds,
@@ -359,7 +360,8 @@ fn members_file_use(
     let members = &remembered.members;
     let has_moved =
         !members.contains(address) && !remembered.is_not_yet_up && members.len() < MAX_SEEDS;
-    if members.iter().all(|member| member == address) {
+    let voters = remembered.voters.iter().flat_map(|set| set.addresses());
+    if members.iter().chain(voters).all(|member| member == address) {
         return MembersFileUse::Ignore;
     }
     if !has_moved || seeds.is_empty() {

@@ -146,6 +146,7 @@ fn grants_membership(pdu: &MembershipPdu) -> bool {
         MembershipPdu::InitJoin { .. }
         | MembershipPdu::InitJoinNack { .. }
         | MembershipPdu::Returning { .. }
+        | MembershipPdu::Voters { .. }
         | MembershipPdu::Status(_)
         | MembershipPdu::Gossip(_)
         | MembershipPdu::Heartbeat(_)

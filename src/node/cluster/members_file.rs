@@ -17,6 +17,9 @@
 //! `# as db: ADDRESS` records each role of a member, up to a file size of 64 KiB.
 //! `tests/golden/members-1.txt` pins the format.
 //!
+//! A line `# voters: ADDRESS ADDRESS` lists a set of voters that may still be running the cluster,
+//! beginning with the oldest. Version `06f4296f` reads the line as a comment.
+//!
 //! # Forming a cluster from members files
 //!
 //! Restarted nodes form a cluster only if they are *sufficient*, which means that they would have
@@ -53,6 +56,7 @@ use crate::membership::ClusterId;
 use crate::membership::event::StopCause;
 use crate::membership::machine::{MAX_SEEDS, Phase};
 use crate::membership::member::{Member, MemberStatus};
+use crate::membership::voters::VoterSet;
 use crate::node::cluster::Cluster;
 use crate::node::cluster::ClusterView;
 use crate::node::cluster::seeds::{SeedError, SeedRules};
@@ -74,6 +78,8 @@ pub(crate) struct MembersRecord {
     /// Whether this node was admitted but was not yet `Up`, and is therefore missing from
     /// `members`.
     pub(crate) is_not_yet_up: bool,
+    /// The voter sets of which a new cluster needs a quorum before this node counts toward it.
+    pub(crate) voters: Vec<VoterSet>,
 }
 
 impl MembersRecord {
@@ -169,6 +175,7 @@ impl MembersFile {
             centres,
             roles,
             is_not_yet_up,
+            voters: text.lines().filter_map(parse_voters).collect(),
         }))
     }
 
@@ -189,14 +196,14 @@ impl MembersFile {
         if record.is_not_yet_up {
             text += &format!("{}\n", self.not_yet_up_line());
         }
-        let without_roles = text.len();
-        for (role, member) in &record.roles {
-            text += &format!("{ROLE_PREFIX}{role}: {member}\n");
-        }
-        if text.len() as u64 >= MAX_FILE_BYTES {
-            // A file of this size would be refused. Drop all roles, because a partial list would be
-            // wrong.
-            text.truncate(without_roles);
+        let voters = record.voters.iter().map(format_voters);
+        let roles =
+            record.roles.iter().map(|(role, member)| format!("{ROLE_PREFIX}{role}: {member}\n"));
+        for section in [String::from_iter(voters), String::from_iter(roles)] {
+            // A larger file would be refused, and a partial list would be wrong.
+            if ((text.len() + section.len()) as u64) < MAX_FILE_BYTES {
+                text += &section;
+            }
         }
         let mut path = self.path.clone();
         for _ in 0..MAX_SYMLINKS {
@@ -332,7 +339,12 @@ impl Recorder {
         // because the leader removes them in the same step.
         let is_late = self.was_exiting && is_exiting(view);
         self.was_exiting = is_exiting(view);
-        record_from_view(view).filter(|record| !is_late && record.replaces(written))
+        view.state.cluster()?;
+        let record = record_from_view(view).filter(|record| !is_late && record.replaces(written));
+        // The voters are always kept up to date, because a leaving or downed node still votes.
+        let record = record.or_else(|| written.cloned())?;
+        let record = MembersRecord { voters: view.voters.to_vec(), ..record };
+        (written != Some(&record)).then_some(record)
     }
 }
 
@@ -377,7 +389,18 @@ fn record_from_view(view: &ClusterView) -> Option<MembersRecord> {
         centres,
         roles,
         is_not_yet_up,
+        voters: view.voters.to_vec(),
     })
+}
+
+fn format_voters(set: &VoterSet) -> String {
+    let addresses: Vec<_> = set.addresses().iter().map(Address::as_str).collect();
+    format!("{VOTERS_PREFIX}{}\n", addresses.join(" "))
+}
+
+fn parse_voters(line: &str) -> Option<VoterSet> {
+    let addresses = line.trim().strip_prefix(VOTERS_PREFIX)?.split_whitespace();
+    VoterSet::new(addresses.map(str::parse).collect::<Result<Vec<Address>, _>>().ok()?)
 }
 
 /// Returns the index of the youngest member whose data centre has at least `MIN_PER_DATA_CENTRE`
@@ -406,6 +429,8 @@ const HEADER_PREFIX: &str = "# tellwire members 1 of ";
 const DATA_CENTRE_PREFIX: &str = "# in ";
 /// The prefix of a line that names a member's role.
 const ROLE_PREFIX: &str = "# as ";
+/// The prefix of a line that lists a set of voters.
+const VOTERS_PREFIX: &str = "# voters: ";
 /// The number of members per data centre that are recorded in preference to additional, older
 /// members of other data centres.
 const MIN_PER_DATA_CENTRE: usize = 5;
@@ -430,13 +455,16 @@ mod tests {
     fn record_round_trips_and_oversized_roles_are_dropped() {
         let file = file("again");
         assert_eq!(file.read(), Ok(None));
-        let members = ["tcp://Shop@a:1", "tcp://Shop@b:2"].map(|text| text.parse().unwrap());
+        let members: [Address; 2] =
+            ["tcp://Shop@a:1", "tcp://Shop@b:2"].map(|text| text.parse().unwrap());
+        let voters = [&members[..], &members[1..]].map(|set| VoterSet::new(set.to_vec()).unwrap());
         let mut record = MembersRecord {
             cluster: ClusterId::new(0xabc),
             members: members.into(),
             roles: vec![("db".to_owned(), "tcp://Shop@b:2".parse().unwrap())],
             centres: ["north", "south"].map(String::from).into(),
             is_not_yet_up: false,
+            voters: voters.into(),
         };
         file.write(&record).unwrap();
         assert_eq!(file.read(), Ok(Some(record.clone())));
@@ -464,6 +492,7 @@ mod tests {
             centres: Vec::new(),
             roles: Vec::new(),
             is_not_yet_up: false,
+            voters: Vec::new(),
         };
         // Simulate a world-readable temporary file left by a crash.
         std::fs::write(temp_path(&file.path), "half").unwrap();
@@ -488,6 +517,7 @@ mod tests {
             centres: Vec::new(),
             roles: Vec::new(),
             is_not_yet_up: false,
+            voters: Vec::new(),
         };
         file.write(&record).unwrap();
         let owners =
@@ -550,6 +580,7 @@ mod tests {
             centres: Vec::new(),
             roles: Vec::new(),
             is_not_yet_up: false,
+            voters: Vec::new(),
         };
         let long = members(&["tcp://Shop@a:1", "tcp://Shop@b:2"]);
         assert!(file.write(&long).is_err(), "a missing file cannot be overwritten");
@@ -576,6 +607,7 @@ mod tests {
                 centres: Vec::new(),
                 roles: Vec::new(),
                 is_not_yet_up: false,
+                voters: Vec::new(),
             };
             link.write(&record).unwrap();
             assert_eq!((link.read(), target.read()), (Ok(Some(record.clone())), Ok(Some(record))));

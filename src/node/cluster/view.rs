@@ -1,6 +1,7 @@
 //! Published membership state: [`ClusterView`] is the snapshot that the membership task shares with
 //! the rest of the node.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use super::UpError;
@@ -10,6 +11,7 @@ use crate::membership::event::{ClusterEvent, JoinRefusal, StopCause};
 use crate::membership::machine::Phase;
 use crate::membership::member::{Member, MemberStatus};
 use crate::membership::state::ClusterState;
+use crate::membership::voters::VoterSet;
 use crate::node::clock::now;
 use crate::roster::Standing;
 
@@ -51,6 +53,8 @@ pub(crate) struct ClusterView {
     pub(crate) standing: Standing,
     /// Whether singletons and entities wait for the first active roster.
     pub(crate) awaits_roster: bool,
+    /// The voter sets that the members file must record.
+    pub(crate) voters: Arc<[VoterSet]>,
     /// The member that has formed the cluster without a members file, and so cannot rule out that
     /// an earlier cluster is still running.
     unguarded_founder: Option<Address>,
@@ -67,6 +71,7 @@ pub(super) struct OwnMembership {
     pub(super) lost: Option<(Instant, UniqueAddress)>,
     pub(super) standing: Standing,
     pub(super) awaits_roster: bool,
+    pub(super) voters: Arc<[VoterSet]>,
     pub(super) is_exit_known: bool,
     /// Whether the cluster had already removed this node when the node learned of the end of its
     /// membership.
@@ -103,6 +108,7 @@ impl ClusterView {
             other_cluster_formed_at: None,
             standing: Standing::default(),
             awaits_roster: true,
+            voters: Arc::default(),
         }
     }
 
@@ -118,6 +124,7 @@ impl ClusterView {
             lost,
             standing,
             awaits_roster,
+            voters,
             is_exit_known,
             was_removed_first,
         } = membership;
@@ -125,7 +132,9 @@ impl ClusterView {
             || (phase, will_rejoin) != (self.phase, self.will_rejoin)
             || state != self.state
             || standing != self.standing
-            || awaits_roster != self.awaits_roster;
+            || awaits_roster != self.awaits_roster
+            || voters != self.voters;
+        self.voters = voters;
         self.standing = standing;
         self.awaits_roster = awaits_roster;
         self.is_exit_known = is_exit_known;

@@ -509,6 +509,7 @@ fn kind(pdu: &MembershipPdu) -> &'static str {
         MembershipPdu::Offer { .. } => "Offer",
         MembershipPdu::Promise { .. } => "Promise",
         MembershipPdu::Move { .. } => "Move",
+        MembershipPdu::Voters { .. } => "Voters",
     }
 }
 

@@ -4,9 +4,9 @@ use std::time::Instant;
 
 use super::{JoinStep, Joiner, Stage};
 use crate::address::Address;
-use crate::membership::rejoin_state::RejoinState;
 use crate::membership::seed_list::SeedList;
 use crate::membership::sets::set_of;
+use crate::membership::voters::MAX_REPORTS;
 
 impl Joiner {
     /// Sets the initial seeds.
@@ -69,6 +69,17 @@ impl Joiner {
         }
     }
 
+    /// Adds nodes to contact from the next round on, if this node is rejoining.
+    pub(in crate::membership) fn refer_to<'a>(&mut self, nodes: impl Iterator<Item = &'a Address>) {
+        let Some(rejoin) = &mut self.rejoin else { return };
+        let own = &self.self_address;
+        for node in nodes.filter(|node| *node != own && node.system() == own.system()) {
+            if rejoin.referred.len() < MAX_REPORTS {
+                rejoin.referred.insert(node.clone());
+            }
+        }
+    }
+
     /// Returns the seeds other than this node.
     pub(in crate::membership) fn other_seeds(&self) -> impl Iterator<Item = &Address> {
         self.seeds.iter().filter(|seed| **seed != self.self_address)
@@ -111,7 +122,7 @@ impl Joiner {
     pub(super) fn targets(&self) -> Vec<Address> {
         let mut targets: Vec<_> = self.other_seeds().chain(&self.seed_names).cloned().collect();
         let seeds = set_of(targets.iter().cloned());
-        let former = self.rejoin.iter().flat_map(RejoinState::former);
+        let former = self.rejoin.iter().flat_map(|rejoin| rejoin.former().chain(&rejoin.referred));
         let others =
             set_of(former.chain(self.answers().contacts()).chain(&self.members_before_move));
         targets.extend(others.into_iter().filter(|address| !seeds.contains(*address)).cloned());

@@ -5,7 +5,7 @@
 //!
 //! | PDU sent to a member | Accepted from |
 //! |---|---|
-//! | `InitJoin`, `InitJoinNack`, `Returning`, `Heartbeat` | Any peer, because the PDU is a request or concerns only its sender |
+//! | `InitJoin`, `InitJoinNack`, `Returning`, `Voters`, `Heartbeat` | Any peer, because the PDU is a request or concerns only its sender |
 //! | `Join` | Nodes that were offered admission by this node |
 //! | `Status`, `Gossip`, `HeartbeatReply`, `Leave`, `ExitingConfirmed`, `Move` | Members |
 //! | `InitJoinAck`, `Card`, `Offer`, `Promise`, and the cluster id in an `InitJoin` | Members of the claimed cluster; an unknown sender must first [prove](NonMembers) its membership |
@@ -13,7 +13,7 @@
 //!
 //! | PDU sent to a joining node | Accepted from |
 //! |---|---|
-//! | `InitJoinAck`, `InitJoinNack`, `Returning`, `Card` | Nodes that the joining node has asked |
+//! | `InitJoinAck`, `InitJoinNack`, `Returning`, `Voters`, `Card` | Nodes that the joining node has asked |
 //! | `Welcome` | The recipient of the `Join` |
 //!
 //! All PDUs from clients are refused. A client cannot be dialled, and therefore cannot be a member.
@@ -47,6 +47,7 @@ impl AllowedSender {
             MembershipPdu::InitJoin { cluster: None, .. }
             | MembershipPdu::InitJoinNack { .. }
             | MembershipPdu::Returning { .. }
+            | MembershipPdu::Voters { .. }
             | MembershipPdu::Heartbeat(_)
             // A member never expects a `Welcome`, and refuses the PDU later regardless of the
             // sender.
@@ -111,6 +112,7 @@ impl Membership {
             MembershipPdu::InitJoinAck { from, .. }
             | MembershipPdu::InitJoinNack { from }
             | MembershipPdu::Returning { from, .. }
+            | MembershipPdu::Voters { from, .. }
             | MembershipPdu::Card { from, .. } => self.joiner.has_contacted(from.address()),
             _ => true,
         }

@@ -87,7 +87,11 @@ impl Membership {
             MembershipPdu::InitJoinAck { from, cluster, admission } => {
                 self.process_ack(now, &from, cluster, admission);
             }
-            MembershipPdu::InitJoinNack { from } => self.joiner.handle_nack(now, &from),
+            MembershipPdu::InitJoinNack { from } => {
+                self.votes.reports.handle_answer(&from);
+                self.joiner.handle_nack(now, &from);
+            }
+            MembershipPdu::Voters { from, sets } => self.process_voters(&from, sets),
             MembershipPdu::Welcome { from, cluster, gossip } => {
                 self.process_welcome(now, &from, cluster, *gossip);
             }
@@ -99,6 +103,7 @@ impl Membership {
                 self.joiner.handle_summary(now, from.address(), summary);
             }
             MembershipPdu::Returning { from, cluster } => {
+                self.votes.reports.handle_answer(&from);
                 self.joiner.handle_rejoining_reply(now, &from, cluster);
             }
             MembershipPdu::Heartbeat(beat) => {
@@ -139,6 +144,7 @@ impl Membership {
             if let Some(summary) = self.known_summary(now).filter(|_| is_compatible) {
                 self.send_summary(from, summary);
             }
+            self.report_voters(from);
         }
         match self.former_cluster(now) {
             Some(cluster) if peer_cluster.is_none() => {
@@ -514,6 +520,7 @@ impl Membership {
             return;
         }
         self.become_member(now, id);
+        self.begin_confirmation(now);
         self.probe_counted_nodes(now);
         self.bump_version();
         self.lead(now);

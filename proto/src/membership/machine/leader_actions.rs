@@ -54,14 +54,18 @@ impl Membership {
 
     /// Performs the pending leader actions, if this node is the leader.
     pub(super) fn lead(&mut self, now: Instant) {
-        let view = self.perspective();
-        if leader::leader(&view) != Some(&self.own) {
+        if leader::leader(&self.perspective()) != Some(&self.own) || !self.confirm_or_dissolve(now)
+        {
             self.unconverged_since = None;
             return;
         }
+        let view = self.perspective();
         let minimum = &self.settings.minimum;
         if view.is_converged() {
             let mut plan = leader::plan(&view, minimum);
+            if self.is_unconfirmed() {
+                plan.promote.retain(|(node, _)| *node == self.own);
+            }
             if !plan.promote.iter().all(|(node, _)| self.has_seat_if_needed(node)) {
                 plan.promote.clear();
                 self.postpone_last_exits(&mut plan);

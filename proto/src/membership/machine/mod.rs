@@ -33,6 +33,7 @@
 //! | `data_centres` | Partitions between data centres |
 //! | `termination` | Ending this node's membership |
 //! | `rejoin` | Rejoining as a new incarnation |
+//! | `votes` | Keeping a former member from counting in two clusters |
 //! | `succession` | Forming a cluster once the previous cluster's lease has expired |
 //! | `cluster_merge` | Merging two clusters |
 //! | `other_clusters` | Tracking other clusters |
@@ -79,6 +80,7 @@ mod rejoin;
 mod reporting;
 mod succession;
 mod termination;
+mod votes;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, OnceLock};
@@ -245,6 +247,7 @@ pub struct Membership {
     /// The cluster that this node will form once the driver gives permission.
     pending_formation: Option<joining::PendingFormation>,
     succession: succession::Succession,
+    votes: votes::Votes,
     /// The addresses of lost members, which are probed for other clusters.
     lost_addresses: VecDeque<Address>,
     /// The seeds that are or were in the same cluster as this node.
@@ -340,6 +343,7 @@ impl Membership {
             needs_formation_permit: false,
             pending_formation: None,
             succession: succession::Succession::default(),
+            votes: votes::Votes::default(),
             lost_addresses: VecDeque::new(),
             member_seeds: BTreeSet::new(),
             notice_times: LiteMap::new(),
@@ -564,7 +568,7 @@ impl Membership {
             MembershipPdu::ExitingConfirmed { node } => self.confirm_exit(node),
             MembershipPdu::Card { from, card } => self.process_summary(now, &from, card),
             // The rejoining node will send its own request once it discovers this cluster.
-            MembershipPdu::Returning { .. } => {}
+            MembershipPdu::Returning { .. } | MembershipPdu::Voters { .. } => {}
             MembershipPdu::Offer { from, to, card: summary, removed } => {
                 self.process_offer(now, cluster_merge::Offer { from, to, summary, removed });
             }
@@ -584,6 +588,7 @@ impl Membership {
             self.snapshot = OnceLock::new();
             self.record_removals(now);
             self.update_agreed_members();
+            self.update_votes();
             self.prune_possibly_running();
             self.record_remote_losses(now);
             self.end_probations(now);

@@ -165,6 +165,7 @@ impl Membership {
         self.refusals = std::mem::take(&mut ended.refusals);
         self.failed_rejoins = ended.failed_rejoins;
         self.inherit_first_seed(&ended);
+        self.remember_voters(ended.voter_sets());
         self.succession = ended.next_succession();
         self.shared_settings = ended.shared_settings.clone();
         self.former_voters = match ended.cluster {
@@ -360,6 +361,7 @@ impl Membership {
             rejoin
         });
         self.joiner.handle_rejoin(now, rejoin);
+        self.process_voters(&self.own.clone(), self.voter_sets().to_vec());
         self.settle(now);
     }
 
@@ -367,10 +369,10 @@ impl Membership {
     /// won the downing decision in their former cluster. Each node that precedes this node first
     /// gets time to form the cluster.
     pub(super) fn form_replacement(&mut self, now: Instant, mut group: FormationGroup) {
-        if !group.excluded.is_empty() && !self.would_survive(&group.nodes) {
+        if !group.excluded.is_empty() && !self.is_sufficient(&group.nodes) {
             group.admit_excluded(self.own.address());
         }
-        if group.nodes.is_empty() || !self.would_survive(&group.nodes) {
+        if !self.is_sufficient(&group.nodes) {
             self.can_form_since = None;
             return;
         }
@@ -493,9 +495,14 @@ impl Membership {
         self.rejoin_at = Some(now + delay);
     }
 
+    /// Returns whether the nodes that count in `group` may replace the former cluster.
+    fn is_sufficient(&self, group: &BTreeSet<Address>) -> bool {
+        self.counted_in(group).is_some_and(|counted| self.would_survive(&counted))
+    }
+
     /// Returns whether the former members at these addresses would survive a partition from the
     /// other members, in every data centre.
-    fn would_survive(&self, group: &BTreeSet<Address>) -> bool {
+    pub(super) fn would_survive(&self, group: &BTreeSet<Address>) -> bool {
         let Some(former) = &self.former_view else { return true };
         let mut electorates = self.former_centres.iter().chain(&self.former_voters);
         if !electorates.all(|electorate| self.would_survive_in(electorate, group)) {
@@ -599,7 +606,7 @@ pub(super) struct UnannouncedDown {
 pub(super) struct FormationBasis {
     former_cluster: ClusterId,
     /// The non-members that the node counted toward the formation.
-    group: BTreeSet<Address>,
+    pub(super) group: BTreeSet<Address>,
 }
 
 /// Returns the addresses of the former members that may return, excluding members that left

@@ -102,6 +102,7 @@ impl Membership {
         let mut messages = Vec::new();
         self.joiner.describe_uncounted(now, &mut messages);
         messages.extend(self.describe_uncounted(now));
+        messages.extend(self.describe_awaited_voters(now));
         if let (Some(since), Phase::Joining) = (self.can_form_since, self.phase) {
             let time =
                 seconds(self.formation_delay.saturating_sub(now.saturating_duration_since(since)));

@@ -208,6 +208,7 @@ impl Membership {
             | MembershipPdu::ExitingConfirmed { .. }
             | MembershipPdu::Card { .. }
             | MembershipPdu::Returning { .. }
+            | MembershipPdu::Voters { .. }
             | MembershipPdu::Offer { .. }
             | MembershipPdu::Promise { .. }
             | MembershipPdu::Move { .. } => return,

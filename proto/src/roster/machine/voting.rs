@@ -49,6 +49,8 @@ pub(super) struct Vote {
     tie: Tie,
     /// The number of consecutive ticks at which no quorum was possible.
     hopeless_ticks: u32,
+    /// Whether this node has accepted a change since the latest `poll_accepted`.
+    has_newly_accepted: bool,
 }
 
 /// The state of the external lease that decides between two halves.
@@ -80,6 +82,17 @@ impl Failover {
             return false;
         };
         !matches!(self.vote.tie, Tie::Lost) && roster.is_half(&relay.responsive_voters(roster))
+    }
+
+    /// Returns the roster that results if the change that this node has accepted is decided.
+    #[must_use]
+    pub fn accepted_roster(&self) -> Option<Roster> {
+        Some(self.roster.as_ref()?.apply(self.vote.acceptor.accepted()?))
+    }
+
+    /// Returns `true` once after this node has accepted a change that is still undecided.
+    pub fn poll_accepted(&mut self) -> bool {
+        std::mem::take(&mut self.vote.has_newly_accepted)
     }
 
     /// Proposes a change if this node is a relay, a change is needed, and it is this relay's turn.
@@ -202,6 +215,7 @@ impl Failover {
             Body::Accept(ballot, change) if is_proposer => {
                 self.yield_to(now, ballot, self.pace(now, roster).max(change.terms.lease));
                 if self.vote.acceptor.accept(ballot, change) {
+                    self.vote.has_newly_accepted = true;
                     self.send(from, Body::Accepted(ballot));
                 }
             }

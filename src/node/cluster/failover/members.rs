@@ -22,6 +22,7 @@ struct Inputs {
     state: ClusterState,
     phase: Phase,
     lost_at: Option<Instant>,
+    is_unconfirmed: bool,
     /// The id and the epoch of the roster.
     roster: Option<(u64, u64)>,
 }
@@ -43,6 +44,7 @@ impl MemberFeed {
                 state: view.state.clone(),
                 phase: view.phase,
                 lost_at: view.lost.as_ref().map(|(lost_at, _)| *lost_at),
+                is_unconfirmed: membership.is_unconfirmed(),
                 roster: failover.roster().map(|roster| (roster.id(), roster.epoch())),
             }
         };
@@ -66,7 +68,8 @@ impl MemberFeed {
             gone: seats.filter(is_gone).map(|seat| seat.node.uid()).collect(),
             is_eligible: obstacle(state).is_none(),
             is_converged: inputs.phase == Phase::Member
-                && state.convergence() == Convergence::Reached,
+                && state.convergence() == Convergence::Reached
+                && !inputs.is_unconfirmed,
             margin_until: inputs.lost_at.and_then(|at| at.checked_add(membership.detection_time())),
         };
         failover.handle_members(now(), members);

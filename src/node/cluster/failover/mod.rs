@@ -56,6 +56,7 @@ use crate::deterministic::watch;
 use crate::diagnostic::{Code, Diagnostic};
 use crate::membership::failover::FailoverStatus;
 use crate::membership::machine::{Membership, Phase};
+use crate::membership::voters::VoterSet;
 use crate::node::clock::{now, sleep_until};
 use crate::node::core::Core;
 use crate::node::observers::{Counters, log_error};
@@ -158,8 +159,10 @@ impl FailoverDriver {
         loop {
             let has_messages = self.step(membership);
             let standing = self.machine.standing(now());
-            let has_news =
-                !self.evicted.is_empty() || self.ended.is_some() || self.anchor_request.is_some();
+            let has_news = self.machine.poll_accepted()
+                || !self.evicted.is_empty()
+                || self.ended.is_some()
+                || self.anchor_request.is_some();
             if standing != self.standing || has_news {
                 self.log_mode(&standing);
                 self.standing = standing;
@@ -186,6 +189,7 @@ impl FailoverDriver {
         let active = roster.filter(|_| self.standing.is_active());
         let voters = active.map(|roster| uids(roster.voters())).unwrap_or_default();
         membership.handle_seats(roster.map(|roster| uids(roster.seats())), voters);
+        membership.handle_roster_voters(self.possible_voters());
         let mut nodes = Vec::new();
         for (node, cause) in self.evicted.drain(..) {
             tracing::warn!(member = %node, reason = %cause, "member evicted from the roster");
@@ -281,6 +285,14 @@ impl FailoverDriver {
                 self.members.obstacle().map_or(FailoverStatus::Opening, FailoverStatus::unavailable)
             }
         }
+    }
+
+    /// Returns the voters of the roster, and of the next epoch if this node has voted for one.
+    fn possible_voters(&self) -> Vec<VoterSet> {
+        let accepted = self.machine.accepted_roster();
+        let rosters = self.machine.roster().map(Arc::as_ref).into_iter().chain(&accepted);
+        let address = |seat: &Seat| seat.node.address().clone();
+        rosters.filter_map(|roster| VoterSet::new(roster.voters().iter().map(address))).collect()
     }
 
     /// Feeds the state machine, and carries out its outputs. Returns whether messages remain in the

@@ -1,6 +1,7 @@
 //! Output of the membership state machine: messages to peers, events for the application, and log
 //! lines.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::{Gossiper, warn};
@@ -136,6 +137,7 @@ impl Gossiper {
             lost: lost.max(self.machine.last_unwarned()),
             standing: self.failover.standing().clone(),
             awaits_roster: self.failover.awaits_roster(&self.machine),
+            voters: Arc::clone(self.machine.voter_sets()),
             is_exit_known: self.machine.is_exit_known(),
             was_removed_first: self.is_end_confirmed,
         };
