@@ -37,6 +37,66 @@ async fn restarted_seeds_cause_no_overlap_with_backend() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn random_faults_cause_no_overlap_with_members_files() {
+    check_random_faults(Guard::MembersFiles).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn random_faults_cause_no_overlap_with_backend() {
+    check_random_faults(Guard::Backend).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_restarts_on_losing_side_does_not_count_twice() {
+    for (crash_after, down_for) in [(5_500, 400), (11_300, 200), (5_600, 52_000)] {
+        let (network, runs) = start_hosts(lan(5).seeds([0])).await;
+        network.split(&[&[1, 2, 4], &[0, 3]]).unwrap();
+        sleep(Duration::from_millis(crash_after)).await;
+        network.crash(1).await.unwrap();
+        sleep(Duration::from_millis(down_for)).await;
+        separate(&network, &[2, 4]);
+        runs.restart(&network, [1]).await;
+        runs.check_and_heal(&network).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn outdated_members_files_form_no_second_cluster() {
+    let (network, runs) = start_hosts(lan(5).seeds([0])).await;
+    for node in [4, 3, 2] {
+        network.crash(node).await.unwrap();
+        sleep(Duration::from_secs(10)).await;
+    }
+    separate(&network, &[0, 1]);
+    runs.restart(&network, [2, 3, 4]).await;
+    runs.check_and_heal(&network).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn founder_runs_no_work_without_the_nodes_that_it_counted() {
+    let (network, runs) = start_hosts(lan(3).seeds([0])).await;
+    for node in 0..3 {
+        network.crash(node).await.unwrap();
+    }
+    runs.restart(&network, [0, 1]).await;
+    // Node 0 has the answer of node 1, and is about to stop waiting for node 2.
+    sleep(Duration::from_millis(3_500)).await;
+    separate(&network, &[0]);
+    runs.restart(&network, [2]).await;
+    runs.check_and_heal(&network).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn majority_recovers_from_power_failure_without_the_rest() {
+    let (network, runs) = start_hosts(lan(5).seeds([0])).await;
+    for node in 0..5 {
+        network.crash(node).await.unwrap();
+    }
+    runs.restart(&network, [2, 3, 4]).await;
+    until("the singleton runs again", || runs.started() == 2).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn members_find_restarted_seeds_on_one_machine_in_time() {
     let (network, runs) = start_hosts(lan(5).seeds([0, 1]).on_one_machine()).await;
     for down_for in [0, 700, 20_000, 20_600, 21_300] {
@@ -192,6 +252,23 @@ enum Guard {
     Backend,
 }
 
+impl Guard {
+    /// Configures a network of `size` nodes. Also returns each node's connection to the backend.
+    fn apply(self, builder: NetworkBuilder, size: usize) -> (NetworkBuilder, Vec<Leases>) {
+        let backend = Leases::new();
+        let connections: Vec<_> = (0..size).map(|_| backend.another_way()).collect();
+        let leases = connections.clone();
+        let builder = match self {
+            Self::MembersFiles => builder,
+            Self::OneMachine => builder.on_one_machine(),
+            Self::Backend => builder
+                .without_members_files(0..size)
+                .each(move |index, node| node.preset(Preset::Lan).lease(leases[index].clone())),
+        };
+        (builder, connections)
+    }
+}
+
 /// Crashes any of the seeds, and restarts them after a random time, with or without a partition.
 /// Any node may lose its lease backend meanwhile.
 async fn check_random_restarts(guard: Guard) {
@@ -199,17 +276,7 @@ async fn check_random_restarts(guard: Guard) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let size = rng.usize(3..=5);
         let seeds = rng.usize(1..=3);
-        let builder = lan(size).seed(seed).seeds(0..seeds);
-        let backend = Leases::new();
-        let connections: Vec<_> = (0..size).map(|_| backend.another_way()).collect();
-        let leases = connections.clone();
-        let builder = match guard {
-            Guard::MembersFiles => builder,
-            Guard::OneMachine => builder.on_one_machine(),
-            Guard::Backend => builder
-                .without_members_files(0..size)
-                .each(move |index, node| node.preset(Preset::Lan).lease(leases[index].clone())),
-        };
+        let (builder, connections) = guard.apply(lan(size).seed(seed).seeds(0..seeds), size);
         let (network, runs) = start_hosts(builder).await;
         for round in 0..3 {
             let mut restarted: Vec<_> = (0..seeds).filter(|_| rng.u8(..4) > 0).collect();
@@ -239,6 +306,126 @@ async fn check_random_restarts(guard: Guard) {
             assert_eq!(runs.overlaps(), 0, "TELLWIRE_SEED={seed}, round {round}: {restarted:?}");
         }
     }
+}
+
+/// Draws the order and the delays of partitions, crashes and restarts of any nodes. Then heals the
+/// network and restarts the crashed nodes, after which the cluster must recover.
+async fn check_random_faults(guard: Guard) {
+    for seed in Seeds::from_environment(3).range() {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let size = rng.choice([2, 3, 3, 4, 5, 5, 5, 6, 7]).unwrap();
+        let builder = lan(size).seed(seed).seeds(0..rng.usize(1..=size.min(3)));
+        let (builder, connections) = guard.apply(builder, size);
+        let (network, runs) = start_hosts(builder).await;
+        let mut faults =
+            Faults { network: &network, runs: &runs, connections, rng, side: Vec::new() };
+        let mut history = Vec::new();
+        for _ in 0..faults.rng.usize(2..=8) {
+            let fault = faults.inject().await;
+            // A second cluster needs about half a minute before it runs the singleton.
+            let is_quiet = faults.rng.u8(..4) == 0;
+            let delay = if is_quiet { MINUTE / 2 } else { critical_delay(&mut faults.rng) };
+            sleep(delay).await;
+            history.push(format!("{fault}, {delay:?}, {} overlaps", runs.overlaps()));
+        }
+        println!("TELLWIRE_SEED={seed}, {size} nodes: {history:#?}");
+        faults.restart((0..size).filter(|node| !network.is_live(*node))).await;
+        for connection in &faults.connections {
+            connection.set_away(false);
+        }
+        runs.check_and_heal(&network).await;
+    }
+}
+
+/// The source of the random faults of one run.
+struct Faults<'a> {
+    network: &'a Network,
+    runs: &'a Runs,
+    /// Each node's connection to the backend.
+    connections: Vec<Leases>,
+    rng: fastrand::Rng,
+    /// The nodes that are separated from the rest.
+    side: Vec<usize>,
+}
+
+impl Faults<'_> {
+    /// Injects a fault, and returns its description.
+    async fn inject(&mut self) -> String {
+        let size = self.network.size();
+        let mut some: Vec<_> = (0..size).collect();
+        self.rng.shuffle(&mut some);
+        // Favour a node of the larger side, and groups that a single node would make a majority.
+        let is_on_larger_side =
+            |node: &&usize| self.side.contains(node) == (2 * self.side.len() > size);
+        let candidates = if self.rng.u8(..4) > 0 { size } else { 1 };
+        let node = *some[..candidates].iter().find(is_on_larger_side).unwrap_or(&some[0]);
+        some.truncate(if self.rng.bool() { size / 2 } else { self.rng.usize(1..=size) });
+        let is_whole = self.side.is_empty();
+        match self.rng.u8(..12) {
+            0..=5 if is_whole => self.side.clone_from(&some),
+            0 => self.side.clone_from(&some),
+            1 => self.side.clear(),
+            2 => self.switch_sides(node),
+            3..=5 => {
+                self.network.crash(node).await.unwrap();
+                sleep(critical_delay(&mut self.rng)).await;
+                self.switch_sides(node);
+                separate(self.network, &self.side);
+                self.restart([node]).await;
+                return format!("restart {node} on the other side: {:?}", self.side);
+            }
+            6 | 7 => {
+                self.network.crash(node).await.unwrap();
+                return format!("crash {node}");
+            }
+            8 => {
+                for &node in &some {
+                    self.network.crash(node).await.unwrap();
+                }
+                return format!("crash {some:?}");
+            }
+            9 => {
+                for (node, connection) in self.connections.iter().enumerate() {
+                    connection.set_away(some.contains(&node));
+                }
+                return format!("no backend for {some:?}");
+            }
+            _ => {
+                self.restart(some.clone()).await;
+                return format!("restart {some:?}");
+            }
+        }
+        separate(self.network, &self.side);
+        format!("separate {:?}", self.side)
+    }
+
+    /// Restarts nodes with a working connection to the backend, without which they do not start.
+    async fn restart(&self, nodes: impl IntoIterator<Item = usize>) {
+        for node in nodes {
+            self.connections[node].set_away(false);
+            self.runs.restart(self.network, [node]).await;
+        }
+    }
+
+    fn switch_sides(&mut self, node: usize) {
+        match self.side.iter().position(|other| *other == node) {
+            Some(index) => drop(self.side.remove(index)),
+            None => self.side.push(node),
+        }
+    }
+}
+
+/// Replaces the current partition with one between `side` and all other nodes.
+fn separate(network: &Network, side: &[usize]) {
+    network.recover();
+    network.split(&[side]).unwrap();
+}
+
+/// Draws a delay that is likely to end around a vote, an eviction, a formation or a downing.
+fn critical_delay(rng: &mut fastrand::Rng) -> Duration {
+    let ranges = [0..20, 0..1_500, 3_000..7_000, 3_000..7_000, 7_000..18_000, 18_000..40_000];
+    let range = rng.choice(ranges).unwrap();
+    Duration::from_millis(rng.u64(range))
 }
 
 /// Draws a duration that is shorter than an eviction, shorter than a downing, or longer.
@@ -281,6 +468,21 @@ impl Runs {
             Idle
         });
         singleton.start()
+    }
+
+    async fn restart(&self, network: &Network, nodes: impl IntoIterator<Item = usize>) {
+        for node in nodes {
+            self.host(&network.restart(node).await.unwrap()).unwrap();
+        }
+    }
+
+    /// Gives a second cluster time to run the singleton, and then expects a recovery.
+    async fn check_and_heal(&self, network: &Network) {
+        sleep(Duration::from_secs(40)).await;
+        assert_eq!(self.overlaps(), 0, "before the network heals");
+        network.recover();
+        self.wait_for_recovery(network).await;
+        assert_eq!(self.overlaps(), 0, "after the network has healed");
     }
 
     async fn work(self) {
