@@ -472,13 +472,17 @@ impl NodeBuilder {
     ///
     /// A node whose address has changed uses its seeds instead, if it has any. If only the port has
     /// changed, the node also contacts the listed members, provided that a seed has their scheme. A
-    /// node whose file lists only itself uses its seeds too. The last node of a cluster that has
+    /// node whose file names no other node uses its seeds too. The last node of a cluster that has
     /// shrunk must therefore be its own first seed, or be given `tellwire join`.
     ///
-    /// **A file knows nothing about events after its last write.** Nodes that restart while
-    /// partitioned from the surviving members form a second cluster if they are enough by any of
-    /// their files. The nodes cannot distinguish this case from a full shutdown in which they
-    /// stopped first; a lease backend can.
+    /// The file also records the members to which the node may have handed the cluster. The node
+    /// counts toward a new cluster only together with a majority of those members, so it does not
+    /// count twice if it restarts on the other side of a partition. If the nodes of a cluster have
+    /// stopped one after another, the cluster therefore needs the nodes that stopped last.
+    ///
+    /// This rule applies with the default strategy, one data centre and at most 64 members.
+    /// Otherwise, nodes that restart while partitioned from the surviving members form a second
+    /// cluster if they are enough by any of their files.
     ///
     /// A file in another format is left untouched and reported, and the node starts without it. A
     /// deleted file is written again at the next membership change. A failed write is retried every

@@ -52,7 +52,8 @@
 //!
 //! **Independent clusters.** Each cluster has its own run until the clusters merge, a few seconds
 //! after they meet. The same applies to a cluster that resumes from a pause beside a cluster formed
-//! in the meantime. A node that changes sides during a partition can also split a cluster in two.
+//! in the meantime. A node that changes sides during a partition can also split a cluster that has
+//! no roster.
 
 mod election;
 mod lease;

@@ -59,10 +59,11 @@
 //!   winner knows the decision, the losers still count toward the cluster's size, because the
 //!   partition may have moved in the meantime.
 //!
-//! A node that changes sides can count twice. Suppose that the winning side has counted or downed a
+//! Downing alone can count a node twice. Suppose that the winning side has counted or downed a
 //! killed node, and the node restarts at its old address on the other side. The other side may now
-//! be large enough too, and two clusters run until the network heals. Neither members files nor a
-//! lease backend reliably prevent the second cluster.
+//! be large enough too, and two clusters would run until the network heals. In a cluster with a
+//! roster, the voters in the node's members file prevent the second cluster. With a lease backend,
+//! a second cluster can form, but only one cluster runs singletons and entities.
 
 mod down_all;
 mod keep_majority;

@@ -19,13 +19,13 @@
 //! - No cluster is formed while any node of the group reaches a member, so the losers of a partial
 //!   partition do not form a second cluster. A node's report that it reaches a member stays valid
 //!   for up to 20 s after the member stops (`join.retry_after` plus 10 times `join.ask_interval`).
-//! - If two nodes form clusters at the same moment, the clusters merge. Singletons wait a few
-//!   seconds for all counted nodes to join.
+//! - If two nodes form clusters at the same moment, the clusters merge. Singletons wait for the
+//!   counted nodes to join, as the module `votes` describes.
 //!
 //! A node that restarts without a members file does not know that its cluster has survived, and
 //! counts toward the returning group. Two downed members of five can thus form a second cluster
 //! with a third node that restarts on their side. A lease backend prevents this, and so does a
-//! members file, if the third node ran until the two were removed.
+//! members file, in which the third node remembers the voters of the surviving cluster.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
