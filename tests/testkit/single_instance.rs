@@ -310,6 +310,7 @@ async fn check_random_restarts(guard: Guard) {
 
 /// Draws the order and the delays of partitions, crashes and restarts of any nodes. Then heals the
 /// network and restarts the crashed nodes, after which the cluster must recover.
+#[expect(clippy::print_stdout, reason = "a failure shows the seed and its faults")]
 async fn check_random_faults(guard: Guard) {
     for seed in Seeds::from_environment(3).range() {
         let mut rng = fastrand::Rng::with_seed(seed);
