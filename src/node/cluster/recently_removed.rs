@@ -16,7 +16,7 @@ pub(crate) struct RecentlyRemoved(Vec<(Instant, UniqueAddress)>);
 impl RecentlyRemoved {
     /// Records that a member has just been downed or removed.
     pub(crate) fn record(&mut self, node: &UniqueAddress) {
-        self.0.push((now(), node.clone()));
+        self.0.push((now() + LAST_FRAME_DELAY, node.clone()));
     }
 
     /// Returns the latest member that was lost within `margin`, the time that a member needs to
@@ -49,3 +49,7 @@ impl RecentlyRemoved {
         self.0.last()
     }
 }
+
+/// The time that a departure takes to have an effect on the member. A member that can receive but
+/// not send starts to miss this node only after the last frame, and must then stop its work.
+const LAST_FRAME_DELAY: Duration = Duration::from_millis(250);
