@@ -8,7 +8,7 @@ use tellwire::transport::InProcessNetwork;
 use tellwire::{Address, NodeBuilder};
 use tokio::time::sleep;
 
-use crate::common::{LONG, event, next_dead_letter, within};
+use crate::common::{LONG, event, next_dead_letter};
 
 /// Longer than a node dials an absent peer, and then keeps it.
 const EXPIRY: Duration = Duration::from_secs(12 * 60);
@@ -46,7 +46,7 @@ async fn members_that_have_left_expire_whichever_services_they_have_used() {
             cx.reply(sum)
         };
         node.entities_with("counter", 0_u64, add).shards(16).in_memory().start().unwrap();
-        within("the member", node.cluster().when_up()).await.unwrap();
+        crate::common::within("the member", node.cluster().when_up()).await.unwrap();
         node
     };
     let lasting = member("lasting").await;
