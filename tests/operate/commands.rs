@@ -294,11 +294,9 @@ async fn join_command_is_refused_if_member_leaves_before_merge() {
     let args = ["-n", &node.address().to_string(), "join", &other.address().to_string()];
     let (output, ()) = tokio::join!(tellwire(&args), leave);
     let printed = text(&output.stdout) + &text(&output.stderr);
-    // The node may have joined before the leave took effect.
-    assert!(
-        printed.contains("it stays out") || printed.starts_with("the node is joining"),
-        "{printed}"
-    );
+    // The leave may take effect before the command starts, or only after the node has joined.
+    let is_refused = printed.contains("it stays out") || printed.contains("has left the cluster");
+    assert!(is_refused || printed.starts_with("the node is joining"), "{printed}");
 }
 
 #[tokio::test]

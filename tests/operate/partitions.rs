@@ -19,6 +19,11 @@ use crate::diagnostics::{Source, problem, wait_for};
 use crate::root_causes::{causes, client, manual_downing};
 use crate::{Shop, tellwire, text};
 
+/// Ends the wait of a first seed, which on one machine waits for every silent seed.
+async fn form_cluster(node: &Node) {
+    node.cluster().join([node.address()]).await.unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn isolated_first_seed_reports_unreachable_seeds() {
     let mut shop = Shop::start(3, |_, builder| builder).await;
@@ -27,6 +32,7 @@ async fn isolated_first_seed_reports_unreachable_seeds() {
     shop.nodes.pop().unwrap().shutdown(Duration::ZERO).await;
     let seeds = [2, 0, 1].map(|node| shop.mesh.endpoint(node));
     shop.add(|builder| builder.seeds(seeds)).await;
+    form_cluster(&shop.nodes[2]).await;
     within("a separate cluster", shop.nodes[2].cluster().when_up()).await.unwrap();
 
     let address = shop.address(2);
@@ -56,6 +62,9 @@ async fn separately_formed_clusters_report_each_others_seeds() {
     shop.seeds.rotate_right(1);
     for _ in 2..4 {
         shop.add(|builder| builder).await;
+    }
+    for first_seed in [0, 2] {
+        form_cluster(&shop.nodes[first_seed]).await;
     }
     let sees_two = |node: &Node| node.cluster().members().len() == 2;
     until("two clusters", || shop.nodes.iter().all(sees_two)).await;

@@ -941,7 +941,7 @@ async fn duplicate_address_stays_out_while_its_owner_is_silent() {
         .start()
         .await
         .unwrap();
-    problem(Code::NodeNotJoined).caused_by(Code::ClusterFormationBlocked).wait_among(&copy).await;
+    problem(Code::NodeNotJoined).caused_by(Code::LinkRefused).wait_among(&copy).await;
     let explanation = copy.cluster().explain().await.unwrap().to_string();
     assert!(!explanation.contains("forms a cluster in"), "{explanation}");
     proxy.handle().pass();

@@ -265,6 +265,7 @@ async fn two_clusters_on_one_store_report_the_conflict_and_lose_nothing() {
     let (other, _other) = start(1).await;
     let nodes = [one.node(0).unwrap(), other.node(0).unwrap()];
     let _one_host = host(&nodes[0], &store);
+    assert_eq!(add(&nodes[0], 0, 1).await, 1);
     // Nodes in two simulated networks have the same ids, and could choose the same epochs if they
     // started at the same time.
     sleep(Duration::from_millis(10)).await;

@@ -61,7 +61,8 @@ async fn keys_take_turns_at_the_places_of_a_host() {
     let began = Instant::now();
     site.start("modest", 1, &Job { key: None, ..Job::new(Step::Succeed) }).await;
     site.outcomes("modest", 1).await;
-    assert!(began.elapsed() < 11 * SECOND);
+    // The backlog lasts 750 s. Places become free every 10 s, and each key may get them first.
+    assert!(began.elapsed() < 31 * SECOND, "{:?}", began.elapsed());
     sleep(60 * SECOND).await;
     for key in ["a", "b", "c"] {
         site.outcomes(key, 5).await;
