@@ -97,6 +97,9 @@ impl Hosts {
         }
         if self.has_workload {
             builder = builder.env(node::WORKLOAD, "1");
+            if self.database.is_none() {
+                builder = builder.env(node::MEMBERS_FILE, format!("/run/members{host}"));
+            }
         }
         let running = NodeProcess::new(builder.start().unwrap());
         assert!(self.running.insert(host, running).is_none(), "host {host} already runs a node");

@@ -31,6 +31,10 @@ pub(crate) async fn run() {
         Ok(seeds) => builder.seeds(seeds.split(' ')),
         Err(_) => builder,
     };
+    let builder = match env::var(MEMBERS_FILE) {
+        Ok(path) => builder.members_file(path),
+        Err(_) => builder,
+    };
     let builder = match env::var(DATA_CENTRE) {
         Ok(name) => builder.data_centre(name),
         Err(_) => builder,
@@ -117,6 +121,8 @@ pub(crate) const ENDPOINT: &str = "HOSTS_ENDPOINT";
 pub(crate) const SEEDS: &str = "HOSTS_SEEDS";
 /// The environment variable with the URL that replaces the endpoint and the seeds, if any.
 pub(crate) const DATABASE: &str = "HOSTS_DATABASE";
+/// The environment variable with the path of the node's members file, if any.
+pub(crate) const MEMBERS_FILE: &str = "HOSTS_MEMBERS_FILE";
 /// The environment variable with the node's data centre, if any.
 pub(crate) const DATA_CENTRE: &str = "HOSTS_DATA_CENTRE";
 /// The environment variable that makes the node run singletons and entities.

@@ -137,7 +137,11 @@ async fn outage_of_the_api_server_suspends_singletons_but_keeps_the_cluster() {
     let plain =
         until("the singleton", async || shop.run_of("singleton").await, Option::is_some).await;
     shop.plane.kill_api_server().await;
-    assert_eq!(shop.observe_for(20).await, before);
+    let mut suspended = before.clone();
+    for view in suspended.values_mut() {
+        view.has_roster = false;
+    }
+    assert_eq!(shop.observe_for(20).await, suspended);
     assert_eq!(shop.run_of("leased").await, None);
     assert_eq!(shop.run_of("singleton").await, None);
 
