@@ -79,7 +79,8 @@ class Node(HostingMethods, QueryMethods):
         secret: A shared secret that peers must know in order to connect. Without a secret, a
             `tcp://` node on loopback admits only processes of the same user.
         allow_plaintext: Whether to allow unencrypted links to other machines, or beside TLS.
-            Without a secret, the node then admits anyone who reaches its port.
+            Without a secret, the node then admits anyone who reaches its port, and sends to
+            listeners on loopback that belong to another user, a container or a port forward.
         preset: The timing preset: `local`, `lan` or `wan`.
         settings: Individual settings by name, such as `{"outbox.max_bytes": "32MiB"}`. A duration
             may be a `timedelta`.

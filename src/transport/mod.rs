@@ -207,6 +207,7 @@ pub struct Link {
     remote: String,
     peer_names: Option<PeerNames>,
     is_local: bool,
+    is_loopback: bool,
 }
 
 /// The read and write halves of a bidirectional byte stream, usable from different tasks.
@@ -222,7 +223,8 @@ impl Link {
         let reader = Box::new(reader);
         let writer = Box::new(writer);
         let remote = remote.into();
-        Self { reader, writer, bulk: None, remote, peer_names: None, is_local: false }
+        let (is_local, is_loopback) = (false, false);
+        Self { reader, writer, bulk: None, remote, peer_names: None, is_local, is_loopback }
     }
 
     /// Adds a second stream, which the node uses for bulk messages.
@@ -249,7 +251,8 @@ impl Link {
     /// peers](crate::node::Peers::Local).
     #[must_use]
     pub fn at_host(self, host: IpAddr) -> Self {
-        Self { is_local: host.to_canonical().is_loopback(), ..self }
+        let is_loopback = host.to_canonical().is_loopback();
+        Self { is_local: is_loopback, is_loopback, ..self }
     }
 
     /// Records the remote IP address and, if known, the local IP address of the connection.
@@ -268,6 +271,11 @@ impl Link {
     /// Returns whether the other side is known to be on this machine.
     pub fn is_local(&self) -> bool {
         self.is_local
+    }
+
+    /// Returns whether the other side is known to be at a loopback address.
+    pub(crate) fn is_loopback(&self) -> bool {
+        self.is_loopback
     }
 
     /// Requires the peer to prove its claimed identity. The transport fills in `names`.

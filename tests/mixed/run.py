@@ -292,7 +292,8 @@ class Scenario:
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
-            env=ENVIRONMENT,
+            # The released nodes cannot prove the secret of their user.
+            env={**ENVIRONMENT, "TELLWIRE_ALLOW_PLAINTEXT": "true"},
             timeout=TIMEOUT,
         )
         output = Output(result)

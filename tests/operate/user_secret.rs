@@ -8,14 +8,19 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::PathBuf;
 use std::process::Stdio;
 
+use tellwire::diagnostic::{Code, Diagnostic};
 use tellwire::event::Reason;
 use tellwire::membership::ClusterSettings;
 use tellwire::node::{AskError, AssociationSnapshot, Context, Peers};
-use tellwire::{Address, Node};
+use tellwire::settings::Preset;
+use tellwire::testkit::reserve_endpoint;
+use tellwire::transport::{Link, Listener, Privacy, TcpTransport, Transport, TransportError};
+use tellwire::{Address, Endpoint, Node};
 use tempfile::TempDir;
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
+use crate::common::diagnostics::wait_for;
 use crate::common::{LONG, until, within};
 
 /// The environment of a user's processes.
@@ -26,6 +31,10 @@ struct User {
 
 /// A node in a child process.
 struct Server(Child);
+
+/// A TCP transport that reaches every host at this machine's port, and hides that from the node.
+#[derive(Debug)]
+struct Tunnel(Privacy);
 
 #[tokio::test]
 async fn loopback_node_admits_only_its_user() {
@@ -55,11 +64,64 @@ async fn listener_that_allows_plaintext_stays_open() {
     let ada = User::new();
     let mut server = ada.serve(&[(OPEN, "1")]);
     let address = server.address().await;
+    // The node's own user needs no option.
+    assert_eq!(ada.ping(&address, &[]).await, Ok(()));
     let mut bob = User::new();
-    assert_eq!(bob.ping(&address, &[]).await, Ok(()));
+    assert_eq!(bob.ping(&address, &["--allow-plaintext"]).await, Ok(()));
     bob.set(FILE, "chosen");
     bob.serve(&[]).address().await;
-    assert_eq!(bob.ping(&address, &[]).await, Ok(()));
+    assert_eq!(bob.ping(&address, &["--allow-plaintext"]).await, Ok(()));
+
+    let client = Node::builder("Shop").client().allow_plaintext().start().await.unwrap();
+    assert_eq!(ask_echo(&client, &address).await, Ok(7));
+}
+
+#[tokio::test]
+async fn command_refuses_listener_of_another_user() {
+    let (mut ada, bob) = (User::new(), User::new());
+    let mut server = bob.serve(&[(OPEN, "1")]);
+    let address = server.address().await;
+    // Ada has no secret at first, then one in her home directory, and then one in a chosen file.
+    for step in 0..3 {
+        if step == 2 {
+            ada.set(FILE, "chosen");
+        }
+        if step > 0 {
+            ada.serve(&[]).address().await;
+        }
+        let refusal = ada.ping(&address, &[]).await.unwrap_err();
+        assert!(refusal.contains("--allow-plaintext"), "{refusal}");
+    }
+}
+
+#[tokio::test]
+async fn listener_of_another_user_receives_no_message() {
+    let bob = User::new();
+    let mut server = bob.serve(&[(OPEN, "1")]);
+    let address = server.address().await;
+    let client = Node::builder("Shop").client().start().await.unwrap();
+    for dialler in [start_node().await, client] {
+        let refusal = expect_refusal(&dialler, &address).await;
+        assert!(refusal.contains("allow_plaintext") && refusal.contains(FILE), "{refusal}");
+        assert!(dialler.associations().iter().all(|link| link.activations == 0));
+    }
+}
+
+#[tokio::test]
+async fn address_that_a_loopback_listener_advertises_needs_the_secret_too() {
+    // A listener on a local transport proves no secret.
+    let server = Node::builder("Shop").listen("tcp://127.0.0.1:0").advertise("tcp://shop.test:0");
+    let server = server.transport(Tunnel(Privacy::Local)).start().await.unwrap();
+    server.spawn("/user/echo", echo).unwrap();
+    let advertised = server.address();
+    let loopback = server.listens_on().with_system("Shop").unwrap();
+    let client = || Node::builder("Shop").client().transport(Tunnel(Privacy::Plaintext)).start();
+    assert_eq!(ask_echo(&client().await.unwrap(), &advertised).await, Ok(7));
+
+    let redirected = client().await.unwrap();
+    expect_refusal(&redirected, &loopback).await;
+    let refusal = expect_refusal(&redirected, &advertised).await;
+    assert!(refusal.contains("allow_plaintext"), "{refusal}");
 }
 
 #[tokio::test]
@@ -113,13 +175,10 @@ async fn file_of_another_user_is_not_used() {
 }
 
 #[tokio::test]
-async fn dialled_node_is_trusted_only_if_it_has_the_same_user() {
-    let bob = User::new();
+async fn dialled_node_of_the_same_user_is_trusted() {
     let node = start_node().await;
-    let same_user = Server::start(&[], &[(OPEN, "1")]);
-    for (mut server, is_trusted) in [(same_user, true), (bob.serve(&[(OPEN, "1")]), false)] {
-        assert_eq!(ask_back(&node, &server.address().await).await, Ok(is_trusted));
-    }
+    let mut server = Server::start(&[], &[(OPEN, "1")]);
+    assert_eq!(ask_back(&node, &server.address().await).await, Ok(true));
 }
 
 #[tokio::test]
@@ -136,20 +195,25 @@ async fn seed_of_another_user_is_refused() {
 }
 
 #[tokio::test]
-async fn dialled_node_of_another_user_cannot_join() {
+async fn first_seed_waits_until_another_user_releases_the_port_of_a_seed() {
     let bob = User::new();
-    let mut server = bob.serve(&[(OPEN, "1"), (STANDALONE, "1")]);
-    let node = start_node().await;
-    node.cluster().join([node.address()]).await.unwrap();
-    assert_eq!(ask_back(&node, &server.address().await).await, Ok(false));
-    let seed = format!("{}\n", node.address());
-    server.0.stdin.as_mut().unwrap().write_all(seed.as_bytes()).await.unwrap();
-    // A join takes two requests.
-    until("the requests to join", || node.stats().gossip_received > 3).await;
-    assert_eq!(node.cluster().members().len(), 1);
+    for options in [&[][..], &[(OPEN, "1")]] {
+        let (own, taken) = (reserve_endpoint("tcp"), reserve_endpoint("tcp"));
+        let mut server = bob.serve(&[options, &[(ENDPOINT, &taken)]].concat());
+        server.address().await;
+        let node = Node::builder("Shop").listen(&own).seeds([&own, &taken]).preset(Preset::Local);
+        let node = node.start().await.unwrap();
+        let is_blocked = |found: &Diagnostic| found.cause == Some(Code::ClusterFormationBlocked);
+        wait_for(&node, Code::NodeNotJoined, is_blocked).await;
+        let explanation = node.cluster().explain().await.unwrap().to_string();
+        assert!(explanation.contains(FILE) && explanation.contains("stop"), "{explanation}");
+
+        server.0.kill().await.unwrap();
+        within("the cluster to form", node.cluster().when_up()).await.unwrap();
+    }
 }
 
-/// Runs a node until the standard input closes. Each line of the input is a seed to join.
+/// Runs a node until the standard input closes.
 #[tokio::test]
 #[ignore = "runs in a child process started by another test"]
 #[expect(clippy::print_stdout, reason = "the parent test reads this output")]
@@ -157,7 +221,6 @@ async fn child_node() {
     let Ok(endpoint) = std::env::var(ENDPOINT) else { return };
     let builder = Node::builder("Shop").listen(endpoint).admin(Peers::Trusted);
     let builder = if std::env::var(OPEN).is_ok() { builder.allow_plaintext() } else { builder };
-    let builder = if std::env::var(STANDALONE).is_ok() { builder.standalone() } else { builder };
     let node = match builder.cluster_settings(ClusterSettings::local()).start().await {
         Ok(node) => node,
         Err(error) => return println!("\nfailed {error}"),
@@ -171,14 +234,26 @@ async fn child_node() {
     let client = Node::builder("Shop").client().start().await.unwrap();
     assert_eq!(client.resolve(echo.path()).unwrap().ask(&7_u32, LONG).await, Ok(7_u32));
     println!("\nstarted {}", node.address());
-    let next_line = || tokio::task::spawn_blocking(|| std::io::stdin().lines().next());
-    while let Some(seed) = next_line().await.unwrap() {
-        node.cluster().join([seed.unwrap()]).await.unwrap();
-    }
+    tokio::task::spawn_blocking(|| std::io::stdin().lines().count()).await.unwrap();
 }
 
 async fn echo(number: u32, cx: &mut Context) {
     cx.reply(&number).unwrap();
+}
+
+async fn ask_echo(dialler: &Node, server: &Address) -> Result<u32, AskError> {
+    dialler.resolve(format!("{server}/user/echo")).unwrap().ask_if_up(&7_u32, LONG).await
+}
+
+/// Asks a server, and returns why the handshake has failed.
+async fn expect_refusal(dialler: &Node, server: &Address) -> String {
+    assert_eq!(ask_echo(dialler, server).await, Err(AskError::Failed(Reason::HandshakeRefused)));
+    let failure = || {
+        let link = dialler.associations().into_iter().find(|link| link.address == *server)?;
+        link.last_failure
+    };
+    until("the failure to be recorded", || failure().is_some()).await;
+    failure().unwrap()
 }
 
 /// Starts a node in this process, with an actor for trusted peers.
@@ -259,10 +334,29 @@ impl Server {
     }
 }
 
+#[async_trait::async_trait]
+impl Transport for Tunnel {
+    fn scheme(&self) -> &'static str {
+        "tcp"
+    }
+
+    fn privacy(&self) -> Privacy {
+        self.0
+    }
+
+    async fn listen(&self, endpoint: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
+        TcpTransport::new().listen(endpoint).await
+    }
+
+    async fn dial(&self, to: &Address) -> Result<Link, TransportError> {
+        let local = Address::new("tcp", to.system(), "127.0.0.1", to.port()).unwrap();
+        let (reader, writer) = TcpTransport::new().dial(&local).await?.split();
+        Ok(Link::new(reader, writer, "the tunnel"))
+    }
+}
+
 const FILE: &str = "TELLWIRE_SECRET_FILE";
 /// The variable with the endpoint of the child's node.
 const ENDPOINT: &str = "USER_SECRET_TEST_ENDPOINT";
-/// The variable that makes the child call `standalone`.
-const STANDALONE: &str = "USER_SECRET_TEST_STANDALONE";
 /// The variable that makes the child call `allow_plaintext`.
 const OPEN: &str = "USER_SECRET_TEST_OPEN";

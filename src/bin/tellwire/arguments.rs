@@ -51,10 +51,15 @@ pub(crate) struct ConnectOptions {
     /// The system to connect to, if several use the database
     #[arg(long, global = true, env = "TELLWIRE_SYSTEM", value_name = "NAME")]
     pub(crate) system: Option<String>,
-    /// File containing the secret that the node must have. Without this option, the command offers
-    /// the secret in TELLWIRE_SECRET_FILE, or else the secret of its user
+    /// File containing the secret that the node must have. Without this option, the command uses
+    /// the secret in TELLWIRE_SECRET_FILE, or else the secret of its user, and requires it only on
+    /// loopback
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) secret_file: Option<PathBuf>,
+    /// Connect to a tcp:// node on loopback that does not prove a secret, such as another user's
+    /// node, a container or a port forward
+    #[arg(long, global = true, env = "TELLWIRE_ALLOW_PLAINTEXT", hide_env_values = true)]
+    pub(crate) allow_plaintext: bool,
     /// Certificate of the authority that signs the nodes' certificates, for tls://
     #[arg(long, global = true, env = "TELLWIRE_CA", hide_env_values = true, value_name = "FILE")]
     pub(crate) ca: Option<PathBuf>,

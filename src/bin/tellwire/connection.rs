@@ -31,6 +31,8 @@ pub(crate) struct Connection {
 struct Credentials {
     transports: Transports,
     secret: Option<SharedSecret>,
+    /// Whether a node on loopback need not prove a secret.
+    allows_plaintext: bool,
 }
 
 impl Connection {
@@ -321,7 +323,8 @@ impl Credentials {
             (None, Some(file)) => Some(read_secret(file.as_ref())?.optional()),
             (None, None) => None,
         };
-        Ok(Self { transports: Transports::new(identity.map(Tls::new)), secret })
+        let transports = Transports::new(identity.map(Tls::new));
+        Ok(Self { transports, secret, allows_plaintext: options.allow_plaintext })
     }
 
     fn configure(&self, builder: NodeBuilder, scheme: &str) -> NodeBuilder {
@@ -329,6 +332,8 @@ impl Credentials {
     }
 
     fn add_secret(&self, builder: NodeBuilder) -> NodeBuilder {
+        let builder =
+            if self.allows_plaintext { builder } else { builder.verify_loopback_listeners() };
         match &self.secret {
             Some(secret) => builder.shared_secret(secret.clone()),
             None => builder,

@@ -10,6 +10,7 @@ use crate::node::StartError;
 use crate::node::builder::client::ClientListener;
 use crate::node::core::Entropy;
 use crate::node::observers::log_warning;
+use crate::node::secrets::{PlaintextListener, PlaintextUse};
 use crate::transport::{Listener, PlaintextPolicy, Privacy, Transport};
 #[cfg(feature = "tcp")]
 use crate::transport::{TcpSettings, TcpTransport};
@@ -26,6 +27,8 @@ pub(super) struct ListenPlan {
     pub(super) is_client: bool,
     pub(super) transports: Vec<Arc<dyn Transport>>,
     pub(super) plaintext: PlaintextPolicy,
+    /// Whether `verify_loopback_listeners` was called.
+    pub(super) always_verifies: bool,
     /// The socket options of the transports that the node creates itself.
     #[cfg(feature = "tcp")]
     pub(super) tcp_settings: TcpSettings,
@@ -53,10 +56,8 @@ impl ListenPlan {
         let (listen, advertise) = self.endpoints(system)?;
         let scheme = self.default_scheme();
         let transports = self.transports_by_scheme()?;
-        let can_encrypt =
-            transports.values().any(|transport| transport.privacy() == Privacy::Encrypted);
         let plaintext = match self.plaintext {
-            PlaintextPolicy::Loopback if can_encrypt => PlaintextPolicy::Nowhere,
+            PlaintextPolicy::Loopback if can_encrypt(&transports) => PlaintextPolicy::Nowhere,
             plaintext => plaintext,
         };
         let listener = match &listen {
@@ -104,8 +105,8 @@ impl ListenPlan {
         })
     }
 
-    /// Returns whether the node listens in plaintext, and is not meant to be open to everyone.
-    pub(super) fn has_private_listener(&self) -> bool {
+    /// Returns how the node listens and dials in plaintext.
+    pub(super) fn plaintext_use(&self) -> PlaintextUse {
         // `bind` reports an invalid configuration.
         let transports = self.transports_by_scheme().unwrap_or_default();
         let is_plaintext = |text: &String| {
@@ -113,8 +114,16 @@ impl ListenPlan {
             let transport = endpoint.ok().and_then(|endpoint| transports.get(endpoint.scheme()));
             transport.is_some_and(|transport| transport.privacy() == Privacy::Plaintext)
         };
-        self.plaintext != PlaintextPolicy::Anywhere
-            && self.listen.iter().chain(&self.additional).any(is_plaintext)
+        let is_open = self.plaintext == PlaintextPolicy::Anywhere;
+        let listener = if !self.listen.iter().chain(&self.additional).any(is_plaintext) {
+            PlaintextListener::Absent
+        } else if is_open {
+            PlaintextListener::Open
+        } else {
+            PlaintextListener::Private
+        };
+        let dials_by_default = !is_open && !can_encrypt(&transports);
+        PlaintextUse { listener, dials_by_default, always_verifies: self.always_verifies }
     }
 
     /// Returns the default scheme, for endpoints without a scheme.
@@ -156,6 +165,10 @@ impl ListenPlan {
             .or_insert_with(|| Arc::new(TcpTransport::with_settings(self.tcp_settings.clone())));
         Ok(transports)
     }
+}
+
+fn can_encrypt(transports: &Transports) -> bool {
+    transports.values().any(|transport| transport.privacy() == Privacy::Encrypted)
 }
 
 async fn listen_at(

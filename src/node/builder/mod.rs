@@ -375,10 +375,22 @@ impl NodeBuilder {
     /// only processes of the same user. With this option, a node without a
     /// [shared secret](Self::shared_secret) admits anyone who reaches its port.
     ///
+    /// By default, a node or client also refuses an unencrypted listener on loopback that does not
+    /// belong to the same user. With this option, it sends to whoever has bound the port, such as
+    /// another user, a container or a port forward.
+    ///
     /// A node that has an encrypted transport needs this option to dial without encryption or to
     /// have an unencrypted address, even on this machine.
     pub fn allow_plaintext(mut self) -> Self {
         self.listen_plan.plaintext = PlaintextPolicy::Anywhere;
+        self
+    }
+
+    /// Requires the user's secret or the shared secret of every plaintext listener on loopback,
+    /// even with `allow_plaintext` or an optional secret. The command-line tool uses both.
+    #[doc(hidden)]
+    pub fn verify_loopback_listeners(mut self) -> Self {
+        self.listen_plan.always_verifies = true;
         self
     }
 
@@ -483,6 +495,9 @@ impl NodeBuilder {
     /// This rule applies with the default strategy, one data centre and at most 64 members.
     /// Otherwise, nodes that restart while partitioned from the surviving members form a second
     /// cluster if they are enough by any of their files.
+    ///
+    /// The file also records which file stores have data of which kinds of entities. A host with
+    /// another file is then refused, for example if the store's disk is not mounted.
     ///
     /// A file in another format is left untouched and reported, and the node starts without it. A
     /// deleted file is written again at the next membership change. A failed write is retried every

@@ -83,7 +83,7 @@ impl NodeBuilder {
         let is_client = self.listen_plan.is_client;
         let has_fixed_port = self.listen_plan.has_fixed_port(&self.system);
         // The user's secret must exist before a dialler can connect and look for it.
-        let secrets = Secrets::new(self.secret, self.listen_plan.has_private_listener())
+        let secrets = Secrets::new(self.secret, self.listen_plan.plaintext_use())
             .map_err(|why| StartError::Secret { why })?;
         let Bound { address, listeners, transports, plaintext } =
             self.listen_plan.bind(&self.system, &self.entropy).await?;

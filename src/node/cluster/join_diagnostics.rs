@@ -189,7 +189,21 @@ pub(crate) fn fails_authentication(core: &Core, machine: &Membership) -> Option<
     };
     let running: Vec<_> =
         machine.known_elsewhere().filter_map(|seed| core.peers.view(seed, is_refused)?).collect();
-    (!running.is_empty()).then_some(!running.contains(&false))
+    if running.is_empty() {
+        return are_seed_ports_released(core, machine).then_some(false);
+    }
+    Some(!running.contains(&false))
+}
+
+/// Returns whether no process of another user can still hold the port of a seed, on a node that
+/// trusts only its user. Otherwise a short-lived process could block formation for good.
+fn are_seed_ports_released(core: &Core, machine: &Membership) -> bool {
+    let is_released = |seed: &Address| {
+        let kind = core.peers.view(seed, |peer| peer.view().last_error_kind()).flatten();
+        core.may_need_user_secret(seed)
+            && matches!(kind, Some(LinkErrorKind::Connect | LinkErrorKind::Refused))
+    };
+    core.secrets.verifies_listeners() && machine.known_elsewhere().all(is_released)
 }
 
 /// Returns whether this node's configuration prevents every seed from ever listening to it, whether

@@ -387,8 +387,7 @@ impl Dispatcher {
     /// Returns the peer, unless it cannot be a member.
     fn possible_member(&self) -> Option<&UniqueAddress> {
         let view = self.from.peer.view();
-        let may_be_member =
-            self.is_active && !view.is_client_only() && !view.identity.is_other_user;
+        let may_be_member = self.is_active && !view.is_client_only();
         self.from.node.as_ref().filter(|_| may_be_member)
     }
 

@@ -18,6 +18,7 @@ use crate::frame;
 use crate::node::clock::{now, sleep_until};
 use crate::node::core::Core;
 use crate::node::link::dial::dial;
+use crate::node::link::proof::unverified_listener;
 use crate::node::link::reporter::Reporter;
 use crate::node::link::{LinkHandle, MAX_HANDSHAKE_FRAME_BYTES, Written, outdated};
 use crate::node::observers::log_invalid_own_frame;
@@ -192,10 +193,15 @@ impl Driver {
 
     fn handle_control(&mut self, link: LinkId, pdu: ControlPdu) {
         let is_accepted = self.links.get(&link).is_some_and(|link| !link.is_dialled);
-        match pdu {
+        let is_unverified = self.links.get(&link).is_some_and(LinkHandle::is_unverified);
+        match &pdu {
             ControlPdu::Refuse(refusal) if is_accepted => {
-                return self.handle_dialler_refusal(link, &refusal);
+                return self.handle_dialler_refusal(link, refusal);
             }
+            ControlPdu::Refuse(Refusal::WrongTarget { address }) if is_unverified => {
+                self.core.secrets.record_redirect(address);
+            }
+            ControlPdu::Welcome(_) if is_unverified => return self.refuse_unverified(link),
             ControlPdu::Goodbye if self.peer.gate().active == Some(link) => {
                 self.peer.view().link.has_sent_goodbye = true;
             }
@@ -218,6 +224,18 @@ impl Driver {
         let error = outdated::error();
         let remote_host = self.links.get(&link).and_then(|link| link.remote_host.as_deref());
         self.reporter().outdated(remote_host.unwrap_or_default(), uid, &error);
+        self.end_refused_link(link, error);
+    }
+
+    /// Ends a link to a listener that has not proved the user's secret.
+    fn refuse_unverified(&mut self, link: LinkId) {
+        self.push_control(link, &ControlPdu::Refuse(Refusal::NoSecret));
+        let error = unverified_listener();
+        self.reporter().unverified(&error);
+        self.end_refused_link(link, error);
+    }
+
+    fn end_refused_link(&mut self, link: LinkId, error: LinkError) {
         self.link_error = Some(error.clone());
         self.machine.handle_incompatible(now(), link, error);
         self.run_actions();
@@ -296,10 +314,8 @@ impl Driver {
     /// not proved that it knows the shared secret.
     fn refuse_impostor(&self, link: LinkId, pdu: ControlPdu) -> ControlPdu {
         let ControlPdu::Welcome(welcome) = &pdu else { return pdu };
-        let checked = self
-            .links
-            .get(&link)
-            .map(|link| link.authenticate(&self.core, &self.peer, &welcome.from));
+        let checked =
+            self.links.get(&link).map(|link| link.authenticate(&self.core, &welcome.from));
         if let Some(Err(refusal)) = checked {
             let refuse = ControlPdu::Refuse(refusal);
             self.push_control(link, &refuse);
@@ -328,6 +344,7 @@ impl Driver {
         let resolved = resolved_address(&self.peer.address, &dialled);
         let peer_names = dialled.peer_names().cloned();
         let is_local = dialled.is_local();
+        let must_verify_listener = self.core.must_verify_listener(&self.peer.address, &dialled);
         let bulk = dialled.take_bulk_stream();
         let (reader, writer) = dialled.split();
         let decoder = FrameDecoder::new(MAX_HANDSHAKE_FRAME_BYTES);
@@ -348,6 +365,7 @@ impl Driver {
         self.start_link(link, new_link);
         if let Some(handle) = self.links.get_mut(&link) {
             handle.resolved_address = resolved;
+            handle.must_verify_listener = must_verify_listener;
         }
         self.machine.handle_dialled(now(), link);
     }

@@ -64,6 +64,8 @@ pub(crate) struct LinkHandle {
     pub(crate) is_dialled: bool,
     /// Whether the peer is known to be on this machine.
     pub(crate) is_local: bool,
+    /// Whether this node has dialled a listener that must prove the user's secret.
+    must_verify_listener: bool,
     /// The socket address to which the peer's host name resolved, if this node dialled a host name.
     pub(crate) resolved_address: Option<String>,
     /// The host from which the peer has dialled.
@@ -174,6 +176,7 @@ impl LinkHandle {
             peer_names,
             is_dialled,
             is_local,
+            must_verify_listener: false,
             resolved_address,
             remote_host,
             has_bulk_stream,
@@ -188,28 +191,14 @@ impl LinkHandle {
 
     /// Verifies that the accepting node is entitled to the address that it claims, by certificate
     /// and by secret.
-    pub(crate) fn authenticate(
-        &self,
-        core: &Core,
-        peer: &Peer,
-        claimed: &UniqueAddress,
-    ) -> Result<(), Refusal> {
+    pub(crate) fn authenticate(&self, core: &Core, claimed: &UniqueAddress) -> Result<(), Refusal> {
         check_names(self.peer_names.as_ref(), claimed.address())?;
-        // Any user can take the port of a seed or of a stopped member.
-        let is_for_cluster =
-            || core.gossip.has_member_at(&peer.address) || peer.view().is_discovery_target();
-        if self.leads_to_other_user(core, peer) && is_for_cluster() {
-            return Err(Refusal::NoSecret);
-        }
         self.shared.check_proof(core, claimed)
     }
 
-    /// Returns whether this node has dialled a local peer that its own listener would not admit.
-    fn leads_to_other_user(&self, core: &Core, peer: &Peer) -> bool {
-        self.is_dialled
-            && core.secrets.is_user_required()
-            && self.offered_secrets(core, peer).user.is_some()
-            && !self.shared.is_same_user()
+    /// Returns whether this node has dialled a listener that may belong to another user.
+    fn is_unverified(&self) -> bool {
+        self.must_verify_listener && !self.shared.is_same_user() && !self.is_authenticated()
     }
 
     /// Returns the secrets that this node offers on the link, which it has dialled.

@@ -10,7 +10,7 @@ use super::MAX_HANDSHAKE_FRAME_BYTES;
 use super::dial::dial;
 use super::hello::read_frame;
 use super::outdated;
-use super::proof::{answer_challenge, write_proof};
+use super::proof::{answer_challenge, unverified_listener, write_proof};
 use super::refuse::send_refusal;
 use crate::address::Address;
 use crate::association::control::{ControlPdu, Refusal, Welcome};
@@ -55,6 +55,7 @@ impl Core {
     async fn try_handshake_on(&self, link: Link, address: &Address) -> Result<(), LinkError> {
         let names = link.peer_names().cloned();
         let secrets = self.offered_secrets(address, names.as_ref(), link.is_local());
+        let mut is_unverified = self.must_verify_listener(address, &link);
         let (mut reader, mut writer) = link.split();
         self.send_hello(address, secrets, &mut writer).await?;
         let mut decoder = FrameDecoder::new(MAX_HANDSHAKE_FRAME_BYTES);
@@ -81,7 +82,11 @@ impl Core {
                 HandshakeReply::Proof(ProofPdu::Proof { code: END_OF_SHARED }) => {
                     missing_proof = missing_proof.and(Some(Refusal::NoSecret));
                 }
-                HandshakeReply::Proof(_) => missing_proof = None,
+                HandshakeReply::Proof(_) => (missing_proof, is_unverified) = (None, false),
+                HandshakeReply::Welcome(_) if is_unverified => {
+                    send_refusal(self, &mut writer, Refusal::NoSecret).await;
+                    return Err(self.explain_dial_error(address, unverified_listener()));
+                }
                 HandshakeReply::Welcome(welcome) => {
                     let Some(refusal) =
                         check_names(names.as_ref(), address).err().or(missing_proof)

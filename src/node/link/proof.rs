@@ -18,7 +18,7 @@ use crate::node::core::Core;
 use crate::node::peer::input::{LinkReader, LinkWriter, SecretProof};
 use crate::node::secrets::{END_OF_SHARED, LinkSecrets, Proved, Verdict};
 use crate::secret::{Greeting, Number, ProofPdu, SharedSecret, Side, VERSION_WITH_PROOFS};
-use crate::transport::{LinkError, PeerNames, Privacy, is_loopback};
+use crate::transport::{Link, LinkError, LinkErrorKind, PeerNames, Privacy, is_loopback};
 use crate::wire::{FrameDecoder, HelloPrefix};
 
 /// How a link has reached this node.
@@ -103,12 +103,29 @@ impl Core {
         names: Option<&PeerNames>,
         is_local: bool,
     ) -> LinkSecrets<'_> {
-        let is_plaintext = names.is_none() && self.privacy(to.scheme()) != Some(Privacy::Local);
-        self.secrets.for_link(is_plaintext && (is_local || is_loopback(to.host())))
+        self.secrets.for_link(self.is_plaintext(to, names) && (is_local || is_loopback(to.host())))
+    }
+
+    /// Returns whether the listener that `link` has reached at `to` must prove the user's secret.
+    pub(super) fn must_verify_listener(&self, to: &Address, link: &Link) -> bool {
+        // A node that admits only its user does not admit others by dialling them either.
+        let is_in_scope = || {
+            link.is_loopback()
+                || is_loopback(to.host())
+                || link.is_local() && self.secrets.is_user_required()
+                || self.secrets.may_be_redirect(to)
+        };
+        self.secrets.verifies_listeners()
+            && self.is_plaintext(to, link.peer_names())
+            && is_in_scope()
+    }
+
+    fn is_plaintext(&self, to: &Address, names: Option<&PeerNames>) -> bool {
+        names.is_none() && self.privacy(to.scheme()) != Some(Privacy::Local)
     }
 
     /// Returns whether a refusal of credentials by `to` may be due to the user's secret.
-    pub(super) fn may_need_user_secret(&self, to: &Address) -> bool {
+    pub(crate) fn may_need_user_secret(&self, to: &Address) -> bool {
         self.privacy(to.scheme()) == Some(Privacy::Plaintext) && is_loopback(to.host())
     }
 
@@ -217,6 +234,16 @@ impl LinkControl {
         }
         Ok(())
     }
+}
+
+/// Returns the error for a dialled listener that has not proved the user's secret.
+pub(super) fn unverified_listener() -> LinkError {
+    LinkError::new(
+        LinkErrorKind::Authentication,
+        "the listener has not proved that it belongs to this user; if it is meant to be another \
+         user's node, a container, a port forward or an older version, use a shared secret or \
+         `allow_plaintext` (`--allow-plaintext` for the command)",
+    )
 }
 
 fn random_nonce() -> std::io::Result<Number> {

@@ -53,8 +53,6 @@ impl Reporter<'_> {
         view.link.remote_host = link.and_then(|link| link.remote_host.clone());
         let is_plaintext = |scheme: &str| self.core.privacy(scheme) == Some(Privacy::Plaintext);
         let is_same_user = link.is_some_and(|link| link.shared.is_same_user());
-        view.identity.is_other_user =
-            link.is_some_and(|link| link.leads_to_other_user(self.core, self.peer));
         let could_dial_in = self.core.bound.iter().any(|endpoint| is_plaintext(endpoint.scheme()))
             && (is_same_user || !self.core.secrets.is_user_required());
         view.link.is_outbound_plaintext = link.is_some_and(|link| link.is_dialled)
@@ -179,6 +177,17 @@ impl Reporter<'_> {
     pub(super) fn outdated(&self, host: &str, uid: Uid, error: &LinkError) {
         self.peer.view().failure.incompatibility = Some(error.to_string());
         self.raise_alarm(host, Some(uid), error);
+    }
+
+    /// Reports that this node has refused a listener that has not proved the user's secret.
+    pub(super) fn unverified(&self, error: &LinkError) {
+        {
+            let failure = &mut self.peer.view().failure;
+            (failure.incompatibility, failure.replaced_by) = (None, None);
+            failure.auth_failed = true;
+        }
+        let error = self.core.explain_dial_error(&self.peer.address, error.clone());
+        self.raise_alarm("", None, &error);
     }
 
     fn raise_alarm(&self, host: &str, uid: Option<Uid>, error: &LinkError) {

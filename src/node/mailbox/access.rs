@@ -64,9 +64,7 @@ impl Peers {
             let view = peer.view();
             let is_member = || {
                 let is_member = |node| cluster.is_member(node);
-                !view.is_client_only()
-                    && !view.identity.is_other_user
-                    && view.peer.as_ref().is_some_and(is_member)
+                !view.is_client_only() && view.peer.as_ref().is_some_and(is_member)
             };
             match self {
                 Self::Any => true,

@@ -69,9 +69,6 @@ pub(crate) struct PeerIdentity {
     pub(crate) dialled_as_client: bool,
     /// Whether the peer has presented a certificate or proved knowledge of the shared secret.
     pub(crate) is_authenticated: bool,
-    /// Whether this node has dialed the peer on this machine, and would not admit it because it
-    /// lacks the user's secret. Such a peer can exchange messages, but is never a member.
-    pub(crate) is_other_user: bool,
     /// Whether the peer is known to be on this machine.
     pub(crate) is_local: bool,
     /// Whether the peer's shared secret differs from this node's secret, with both secrets being

@@ -2,8 +2,9 @@
 //!
 //! - The shared secret applies to all links, and is required unless it is optional. A peer that
 //!   proves it is `Peers::Authenticated`.
-//! - The user's secret applies to plaintext links on this machine. A loopback listener without a
-//!   shared secret requires it, and all other nodes offer it.
+//! - The user's secret applies to plaintext links on this machine. A node without a shared secret
+//!   or `allow_plaintext` requires it, both of its diallers and of the loopback listeners that it
+//!   dials, because any user can bind a free port. All other nodes offer it.
 //!
 //! Both use the same exchange. A dialler sends the proofs of its shared secret, [`END_OF_SHARED`],
 //! and the proofs of its user's secret. An acceptor without a shared secret sends the marker after
@@ -13,18 +14,43 @@ mod user;
 
 use std::sync::OnceLock;
 
+use parking_lot::Mutex;
+
 use self::user::UserSecret;
+use crate::address::Address;
 use crate::association::control::Refusal;
+use crate::deterministic::HashSet;
 use crate::secret::{Code, Greeting, SharedSecret, Side};
-use crate::transport::LinkError;
+use crate::transport::{LinkError, is_loopback};
 
 /// The secrets of a node.
 pub(crate) struct Secrets {
     shared: Option<SharedSecret>,
-    /// Set at the start if the secret is required. Otherwise the first link that can use the secret
-    /// reads it, because a listener may create the file after this node has started.
+    /// Set at the start if the node listens in plaintext. Otherwise the first link that can use the
+    /// secret reads it, because a listener may create the file after this node has started.
     user: OnceLock<UserSecret>,
     is_user_required: bool,
+    verifies_listeners: bool,
+    /// The addresses beyond loopback to which unverified listeners have referred this node.
+    redirects: Mutex<HashSet<Address>>,
+}
+
+/// How a node uses plaintext, which decides where the user's secret applies.
+#[derive(Clone, Copy)]
+pub(crate) struct PlaintextUse {
+    pub(crate) listener: PlaintextListener,
+    /// Whether the node may dial plaintext, and has not asked for that with `allow_plaintext`.
+    pub(crate) dials_by_default: bool,
+    /// Whether the node verifies loopback listeners regardless of its other options.
+    pub(crate) always_verifies: bool,
+}
+
+/// Whom the plaintext listeners of a node are meant for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PlaintextListener {
+    Absent,
+    Private,
+    Open,
 }
 
 /// The secrets that apply to one link.
@@ -51,16 +77,32 @@ pub(crate) struct Verdict {
 }
 
 impl Secrets {
-    /// Returns the secrets of a node. `has_private_listener` is whether the node listens in
-    /// plaintext without `allow_plaintext`.
     pub(crate) fn new(
         shared: Option<SharedSecret>,
-        has_private_listener: bool,
+        plaintext: PlaintextUse,
     ) -> Result<Self, String> {
-        let is_user_required = has_private_listener && shared.is_none();
-        let user =
-            if is_user_required { UserSecret::find_or_create()?.into() } else { OnceLock::new() };
-        Ok(Self { shared, user, is_user_required })
+        let PlaintextUse { listener, dials_by_default, always_verifies } = plaintext;
+        let is_user_required = listener == PlaintextListener::Private && shared.is_none();
+        let is_shared_required = shared.as_ref().is_some_and(|secret| !secret.is_optional);
+        let verifies_listeners =
+            !is_shared_required && (always_verifies || dials_by_default && shared.is_none());
+        let user = if is_user_required {
+            Some(UserSecret::find_or_create()?)
+        } else if listener != PlaintextListener::Absent && !is_shared_required {
+            // An open listener needs the secret only to prove it to the diallers of its user, whose
+            // refusals name the file.
+            UserSecret::find_or_create().ok()
+        } else {
+            None
+        };
+        if is_user_required && !user.as_ref().is_some_and(UserSecret::is_stored) {
+            tracing::info!(
+                "cannot create a secret file, so only this process can connect to its loopback \
+                 endpoints; set TELLWIRE_SECRET_FILE to a writable path"
+            );
+        }
+        let user = user.map(OnceLock::from).unwrap_or_default();
+        Ok(Self { shared, user, is_user_required, verifies_listeners, redirects: Mutex::default() })
     }
 
     /// Returns whether every peer must know the shared secret.
@@ -71,6 +113,27 @@ impl Secrets {
     /// Returns whether the plaintext listeners admit only peers that know the user's secret.
     pub(crate) fn is_user_required(&self) -> bool {
         self.is_user_required
+    }
+
+    /// Returns whether a dialled plaintext listener on loopback must prove a secret.
+    pub(crate) fn verifies_listeners(&self) -> bool {
+        self.verifies_listeners
+    }
+
+    /// Records that a listener which must prove a secret has referred this node to `address`.
+    ///
+    /// The referral precedes all proofs, so the listener at `address` inherits the requirement.
+    pub(crate) fn record_redirect(&self, address: &Address) {
+        let mut redirects = self.redirects.lock();
+        if !is_loopback(address.host()) && redirects.len() < MAX_REDIRECTS {
+            redirects.insert(address.clone());
+        }
+    }
+
+    /// Returns whether an unverified listener may have referred this node to `address`.
+    pub(crate) fn may_be_redirect(&self, address: &Address) -> bool {
+        let redirects = self.redirects.lock();
+        redirects.len() == MAX_REDIRECTS || redirects.contains(address)
     }
 
     /// Returns the secrets for a link. The user's secret applies only to plaintext on this machine.
@@ -148,3 +211,5 @@ impl LinkSecrets<'_> {
 
 /// The marker after which no proof of a shared secret follows. No real proof has this value.
 pub(crate) const END_OF_SHARED: Code = [0; 32];
+/// The maximum number of recorded redirects. At this limit, every address counts as a redirect.
+const MAX_REDIRECTS: usize = 1024;

@@ -49,12 +49,13 @@ impl UserSecret {
                 return Ok(found);
             }
         }
-        tracing::info!(
-            "cannot create a secret file, so only this process can connect to its loopback \
-             endpoints; set TELLWIRE_SECRET_FILE to a writable path"
-        );
         let text = random_text().map_err(|error| format!("no source of randomness: {error}"))?;
         Ok(Self { secret: PROCESS_SECRET.get_or_init(|| text.into()).clone(), file: None })
+    }
+
+    /// Returns whether other processes can read the secret.
+    pub(super) fn is_stored(&self) -> bool {
+        self.file.is_some()
     }
 
     /// Tells the reader of a refusal where this process takes the secret from.
@@ -67,7 +68,7 @@ impl UserSecret {
             }
         };
         format!(
-            "without a shared secret, a node on loopback admits only processes with the same \
+            "without a shared secret, processes on loopback connect only if they have the same \
              secret file (TELLWIRE_SECRET_FILE), and this process {source}"
         )
     }

@@ -96,7 +96,7 @@ pub(super) async fn run_host(url: &str, seeds: &[String]) -> Result<(), Box<dyn 
 
 /// Sends each call through the gateway that its command names. `find` and `write` need a seed.
 pub(super) async fn run_client(seeds: &[String]) -> Result<(), Box<dyn Error>> {
-    let node = Node::builder("Mixed").client().seeds(seeds).start().await?;
+    let node = Node::builder("Mixed").client().allow_plaintext().seeds(seeds).start().await?;
     let mut reader = Reader::default();
     println!("{}", node.address());
     while let Some(line) = tokio::task::spawn_blocking(|| io::stdin().lines().next()).await? {
@@ -148,7 +148,10 @@ async fn handle(
     let version = std::env::var("MIXED_VERSION")?;
     match message.split(':').collect::<Vec<_>>()[..] {
         ["get"] => {}
+        #[cfg(released)]
         ["forget"] => cx.forget(),
+        #[cfg(not(released))]
+        ["forget"] => cx.forget(log),
         ["schedule"] => {
             let second = Duration::from_secs(1);
             cx.set_reminder("reminder", Schedule::every(second), &"reminder".to_owned())?;

@@ -196,4 +196,5 @@ fn print_waiting_to_join(cause: &str) {
 /// The message for a first seed that forms no cluster because authentication with the other seeds
 /// fails.
 const UNAUTHENTICATED: &str = "its seeds may already be in a cluster; fix the certificates, \
-     secrets, schemes or versions, or tell the node to `join` with its own address";
+     secrets, schemes or versions, stop another user's process at a seed's loopback port, or tell \
+     the node to `join` with its own address";
