@@ -67,7 +67,7 @@ impl PersistentEntity for Chat {
                 check("the next ID", page.next, Some(*count - 50))?;
             }
             Request::Stop => cx.stop(),
-            Request::Forget => cx.forget(),
+            Request::Forget => cx.forget(count),
         }
         Ok(*count)
     }

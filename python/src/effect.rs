@@ -118,7 +118,7 @@ impl Effect {
                 return Ok(cx.publish_encoded(&group, &message.wire_name, &message.payload)?);
             }
             Action::Forget => {
-                cx.forget();
+                cx.forget_encoded();
                 Ok(())
             }
         };

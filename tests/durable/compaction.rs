@@ -31,7 +31,7 @@ async fn handle(state: &mut String, command: String, cx: &mut Context) -> Result
         "reply" => return Ok(cx.reply(&value)?),
         "clear" => state.clear(),
         "cancel" => cx.cancel_reminder("large")?,
-        _ => cx.forget(),
+        _ => cx.forget(state),
     }
     Ok(cx.reply(&String::new())?)
 }

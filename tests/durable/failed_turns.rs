@@ -1,6 +1,8 @@
 //! A turn that fails has no effect in any form of entity, and a kind says what it stores.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
+use std::collections::{BTreeSet, HashMap, HashSet};
+
 use tellwire::entity::{EntitiesError, PersistentEntity, Task};
 use tellwire::node::{AskError, Fallible, TryActor};
 use tellwire::prelude::*;
@@ -8,8 +10,8 @@ use tellwire::testkit::Network;
 use tellwire::time::Schedule;
 use tokio::time::sleep;
 
-use crate::fixtures::{WAIT, single_node};
-use crate::script::Step::{Error, Fail, Forget, Note, Panic, Push};
+use crate::fixtures::{WAIT, eventually, single_node};
+use crate::script::Step::{Error, Fail, Forget, Note, Panic, Push, Stop};
 use crate::script::{
     ERROR, KEY, LISTENER, Numbers, Rig, SECOND, Script, Scripted, Step, run, script,
 };
@@ -203,6 +205,86 @@ async fn reminder_or_timer_after_forget_fails_the_turn_even_if_the_error_is_igno
     rig.ask(&[Forget, cancel, rig.post(KEY, &[Push(2), Note(0)])]).await.unwrap();
     rig.trace.wait_for(0).await;
     assert_eq!(rig.ask(&[]).await, Ok(vec![2]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn change_after_forget_fails_the_turn_in_any_form() {
+    for form in FORMS {
+        let (_network, rig) = start(form).await;
+        rig.ask(&[Push(1)]).await.unwrap();
+        let steps = [tell(&rig, 1), Forget, Push(2)];
+        assert!(!rig.ask(&steps).await.unwrap_err().may_have_succeeded(), "{form:?}");
+        rig.node.entity_of::<Scripted>(KEY).tell(&script(&steps)).unwrap();
+        assert_eq!((rig.ask(&[]).await, rig.trace.told()), (Ok(vec![1]), vec![]), "{form:?}");
+
+        for steps in [&[Push(2), Forget][..], &[Forget, Push(2), Forget]] {
+            rig.ask(steps).await.unwrap();
+            assert_eq!(rig.ask(&[]).await, Ok(vec![]), "{form:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn change_after_forget_fails_a_post_an_ask_once_and_an_activation() {
+    let (_network, rig) = start(Form::StoredTyped).await;
+    let steps = [Note(0), Forget, Push(2)];
+    rig.ask(&[Push(1), rig.post(KEY, &steps)]).await.unwrap();
+    eventually(async || (rig.trace.notes().len() > 1).then_some(())).await;
+
+    let entity = rig.node.entity_of::<Scripted>(KEY);
+    entity.ask_once("id", &script(&steps), WAIT).await.unwrap_err();
+    assert_eq!(rig.ask(&[Stop]).await, Ok(vec![1]));
+
+    rig.trace.on_next_activation(&steps);
+    eventually(async || rig.ask(&[]).await.ok()).await;
+    assert_eq!(rig.ask(&[]).await, Ok(vec![1]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn forget_compares_the_whole_state_regardless_of_the_order_of_its_maps() {
+    #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+    struct Stock {
+        counts: HashMap<u64, u64>,
+        #[serde(serialize_with = "shuffle")]
+        tags: BTreeSet<u64>,
+    }
+    fn shuffle<S: serde::Serializer>(tags: &BTreeSet<u64>, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_seq(tags.iter().collect::<HashSet<_>>())
+    }
+    tellwire::remote_messages! {
+        table STOCK, codec = tellwire::codec::Bincode;
+        "turns.v1.Stock" => Stock,
+    }
+    let handle = async |stock: &mut Stock, commands: String, cx: &mut Context| {
+        for command in commands.split_whitespace() {
+            match command {
+                "fill" => stock.counts.extend((0..50).map(|item| (item, item))),
+                "swap" => stock.counts.extend([(1, 2), (2, 1)]),
+                "tag" => stock.tags.extend(0..50),
+                "reset" => *stock = Stock::default(),
+                "forget-unit" => cx.forget(&()),
+                _ => cx.forget(stock),
+            }
+        }
+        cx.reply(&(stock.counts.len() as u64))
+    };
+    let node = single_node().await;
+    let kind = node.entities_with("stock", Stock::default(), handle);
+    kind.persist_in(&Store::in_memory()).start().unwrap();
+    let stock = node.entity("stock", KEY);
+    let ask = async |commands: &str| stock.ask::<_, u64>(&commands.to_owned(), WAIT).await.ok();
+    for (commands, is_forgotten) in [
+        ("forget", true),
+        ("tag forget", true),
+        ("forget reset", true),
+        ("forget swap", false),
+        ("forget tag", false),
+        ("forget-unit", false),
+    ] {
+        ask("fill").await.unwrap();
+        assert_eq!(ask(commands).await.is_some(), is_forgotten, "{commands}");
+        assert_eq!(ask("").await, Some(if is_forgotten { 0 } else { 50 }), "{commands}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -144,14 +144,14 @@ impl PersistentEntity for Recorder {
         match request {
             Request::Stage(effects) => {
                 for effect in effects {
-                    self.stage(effect, cx).map_err(|error| error.to_string())?;
+                    self.stage(history, effect, cx).map_err(|error| error.to_string())?;
                 }
                 Ok(history.clone())
             }
             Request::Signal(signal) => {
                 let delivery = self.0.record(signal, cx);
                 history.0.push(delivery.clone());
-                self.react(delivery, cx).await?;
+                self.react(history, delivery, cx).await?;
                 Ok(History::default())
             }
         }
@@ -159,7 +159,12 @@ impl PersistentEntity for Recorder {
 }
 
 impl Recorder {
-    fn stage(&self, effect: Effect, cx: &mut Context) -> Result<(), EffectError> {
+    fn stage(
+        &self,
+        history: &History,
+        effect: Effect,
+        cx: &mut Context,
+    ) -> Result<(), EffectError> {
         match effect {
             Effect::Remind { name, when, signal } => {
                 let schedule = match when {
@@ -181,13 +186,18 @@ impl Recorder {
                 cx.post(&cx.resolve_entity(Self::KIND, &key), &History::default())?;
             }
             Effect::Trace(note) => drop(self.0.record(Signal::Note(note), cx)),
-            Effect::Forget => cx.forget(),
+            Effect::Forget => cx.forget(history),
         }
         Ok(())
     }
 
-    async fn react(&self, delivery: Delivery, cx: &mut Context) -> Result<(), String> {
-        let mut stage = |effect| self.stage(effect, cx).unwrap();
+    async fn react(
+        &self,
+        history: &History,
+        delivery: Delivery,
+        cx: &mut Context,
+    ) -> Result<(), String> {
+        let mut stage = |effect| self.stage(history, effect, cx).unwrap();
         match delivery.signal {
             Signal::Note(_) => {}
             Signal::Cancel(name) => stage(Effect::Cancel(name)),

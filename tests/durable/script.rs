@@ -388,7 +388,7 @@ pub(crate) async fn run(
             Step::Fail => cx.fail(ERROR),
             Step::Panic => panic!("intentional panic"),
             Step::Stop => cx.stop(),
-            Step::Forget => cx.forget(),
+            Step::Forget => cx.forget(state),
         }
     }
     Ok(())

@@ -11,8 +11,10 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use super::effect_error::EffectError;
+use super::forgotten::ForgottenState;
 use super::staged::{EntityHost, HeldTurn, StagedEffects};
 use super::{Actor, Context};
+use crate::codec::RemoteMessage;
 use crate::event::Reason;
 use crate::node::core::Core;
 use crate::node::mailbox::Envelope;
@@ -88,14 +90,23 @@ impl Context {
     ///
     /// Posts from other senders and a declared schedule remain, and start the entity again with its
     /// initial state. The deletion takes effect with the commit, so later reads in the same turn
-    /// still see the rows. A turn fails if it puts a row, sets a reminder or starts a timer after
-    /// this call.
+    /// still see the rows.
     ///
-    /// The state is deleted as the handler leaves it, including changes after this call. To start
-    /// over, assign a new state instead of calling this method.
-    pub fn forget(&mut self) {
+    /// `state` is the state that the handler has received, as in `cx.forget(state)`. An entity
+    /// without a state, such as a custom actor, passes `&()`.
+    ///
+    /// A turn fails if it changes the state, puts a row, sets a reminder or starts a timer after
+    /// this call, because the deletion would discard that change. To start over, assign a new state
+    /// instead of calling this method.
+    pub fn forget<S: RemoteMessage>(&mut self, state: &S) {
+        self.stage_forget(Some(ForgottenState::new(state)));
+    }
+
+    /// Stages the deletion. Without a `state`, later changes are not detected.
+    pub(crate) fn stage_forget(&mut self, state: Option<ForgottenState>) {
         if self.entity.is_some() {
             self.staged.deletes_state = true;
+            self.staged.forgotten = state.map(Box::new);
         } else {
             self.stop();
         }

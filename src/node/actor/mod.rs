@@ -8,6 +8,8 @@ mod context;
 pub(crate) mod effect_error;
 #[cfg(feature = "entities")]
 pub(crate) mod entity;
+#[cfg(feature = "entities")]
+pub(crate) mod forgotten;
 mod fallible;
 mod protocol;
 mod restart;

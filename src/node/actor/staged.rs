@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use super::Context;
+use super::forgotten::ForgottenState;
 use super::timers::TimerChange;
 use crate::event::Reason;
 use crate::node::mailbox::Envelope;
@@ -65,6 +66,8 @@ pub(crate) trait EntityHost: Send + Sync {
 pub(crate) struct StagedEffects {
     pub(super) host: Option<Arc<dyn EntityHost>>,
     pub(super) deletes_state: bool,
+    /// The state at the latest call of `forget`. Only a turn that deletes the state reads it.
+    pub(crate) forgotten: Option<Box<ForgottenState>>,
     pub(super) open: Option<HeldTurn>,
     /// At most one change per name.
     pub(super) timers: Vec<TimerChange>,

@@ -105,7 +105,7 @@ impl PersistentEntity for Notebook {
                 Step::Fail => return Err("failed".into()),
                 Step::Refuse => return Err(Refused.into()),
                 Step::Panic => std::panic::resume_unwind(Box::new("planned")),
-                Step::Forget => cx.forget(),
+                Step::Forget => cx.forget(count),
             }
         }
         Ok(Ok(Seen(seen)))

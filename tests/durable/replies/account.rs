@@ -168,7 +168,7 @@ impl Probe {
             Step::Expect(_) | Step::Fail => return Err(ERROR.into()),
             Step::Panic => panic!("intentional panic"),
             Step::Refuse => return Err(Refusal::Requested.into()),
-            Step::Forget => cx.forget(),
+            Step::Forget => cx.forget(ledger),
             Step::Post(key, steps) => cx.post(&cx.entity_of::<Account>(&key), &Steps(steps))?,
             Step::Remind(delay, steps) => {
                 cx.set_reminder("reminder", Schedule::after(delay), &Steps(steps))?

@@ -20,7 +20,7 @@ use crate::diagnostics::{assert_mentions, expect_one, explained, has, summary};
 /// Adds `number` to the sum, except that 100 calls `forget` and 200 panics.
 async fn count(sum: &mut u64, number: u64, cx: &mut Context) {
     match number {
-        100 => cx.forget(),
+        100 => cx.forget(sum),
         200 => panic!("intentional panic"),
         _ => *sum += number,
     }
@@ -360,7 +360,7 @@ async fn factory_entity_is_remembered_until_forgotten() {
             created.lock().unwrap().insert(entity.key.to_string());
             async |forgets: bool, cx: &mut Context| {
                 if forgets {
-                    cx.forget();
+                    cx.forget(&());
                 }
                 cx.reply(&forgets).unwrap();
             }
@@ -510,7 +510,7 @@ async fn forget_in_a_turn_that_panics_does_not_affect_the_next_turn() {
     let node = network.node(0).unwrap();
     let count = async |sum: &mut u64, number: u64, cx: &mut Context| {
         if number == 200 {
-            cx.forget();
+            cx.forget(sum);
             panic!("intentional panic");
         }
         *sum += number;

@@ -28,7 +28,7 @@ impl Actor<String> for Device {
         match command.as_str() {
             "panic" => panic!("intentional panic"),
             "stop" => cx.stop(),
-            "forget" => cx.forget(),
+            "forget" => cx.forget(&()),
             "hang" => std::future::pending().await,
             _ => {}
         }

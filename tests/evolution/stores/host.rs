@@ -216,7 +216,7 @@ fn handle<S: Build>(
             *state = S::default();
             return Err("the turn fails".into());
         }
-        Command::Forget => cx.forget(),
+        Command::Forget => cx.forget(state),
         Command::Emit(order) => cx.emit(&parse(&order))?,
         Command::Remind(order) => {
             cx.set_reminder("due", Schedule::at(due_time()), &parse(&order))?

@@ -295,7 +295,10 @@ impl PersistentEntity for Order {
                 let itself = cx.entity_of::<Self>(&Arc::clone(&cx.entity().unwrap().key));
                 cx.post_at(&itself, cx.now() + PAYMENT_TIME, &OrderStep::Pay)?;
             }
-            OrderStep::Forget => cx.forget(),
+            OrderStep::Forget => {
+                cx.forget(steps);
+                return Ok(Vec::new());
+            }
             OrderStep::Pay | OrderStep::Expire => {}
         }
         steps.push(step);

@@ -130,7 +130,7 @@ impl PersistentEntity for Statement {
                 cx.rows(CREDITS).put(0, &1_000)?;
                 return Err(PLANNED_ERROR.into());
             }
-            (Command::Forget, _) => cx.forget(),
+            (Command::Forget, _) => cx.forget(balance),
         }
         Ok(())
     }

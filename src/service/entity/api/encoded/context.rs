@@ -65,6 +65,10 @@ pub trait ContextExt {
     /// Returns the same errors as [`outcome`](Context::outcome).
     fn outcome_encoded(&self) -> Result<Result<Encoded, GaveUp>, EffectError>;
 
+    /// Like [`forget`](Context::forget), for a handler that stages its effects after the state's
+    /// last change. That handler must itself fail a turn that has changed a forgotten state.
+    fn forget_encoded(&mut self);
+
     /// Returns the source of IDs for the tasks of this turn.
     #[must_use]
     fn task_ids(&self) -> TaskIds;
@@ -159,6 +163,10 @@ impl ContextExt for Context {
             Ok(reply) => reply.to_encoded(self.core()).map(Ok).map_err(EffectError::Decode),
             Err(gave_up) => Ok(Err(gave_up.clone())),
         }
+    }
+
+    fn forget_encoded(&mut self) {
+        self.stage_forget(None);
     }
 
     fn task_ids(&self) -> TaskIds {

@@ -7,6 +7,7 @@ pub(super) mod commit;
 pub(super) mod edit;
 pub(super) mod edit_queue;
 pub(super) mod erasure;
+pub(super) mod forget;
 pub(super) mod growth;
 pub(crate) mod indexes;
 pub(super) mod observers;

@@ -178,6 +178,7 @@ impl Task {
             }
         }
         let handled = match handled {
+            Ok(Handled::Stops { deletes_state: true }) => self.check_forget(cx, &cached.actor),
             Ok(handled) => handled,
             Err(Interruption::TimedOut) => {
                 let text = self.access.report_timeout(call);
