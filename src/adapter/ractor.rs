@@ -51,7 +51,7 @@ use tokio::sync::oneshot;
 use tokio::task;
 
 use self::spawned::Tracker;
-pub use self::spawned::{Spawned, spawn};
+pub use self::spawned::{Placeholder, Spawned, spawn};
 use super::bridge::{AcceptedTypes, BoxedMessage, Forward, Forwarded, FrameworkActor};
 #[cfg(feature = "entities")]
 use super::entities::{EntitiesOf, EntityActor, Passed, Resident, TurnEnd};

@@ -9,7 +9,7 @@ use actix::{
 };
 use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
 use serde::{Deserialize, Serialize};
-use tellwire::adapter::ractor::{Received, Spawned};
+use tellwire::adapter::ractor::{Placeholder, Received, Spawned};
 use tellwire::{Node, adapter};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -44,6 +44,9 @@ enum Command {
     Schedule(Received<u8>),
     /// Takes the given milliseconds, and fails if they are the maximum.
     Tick(u8),
+    /// Makes the actor send itself two `Sleep` messages.
+    ScheduleSleep(Received<u16>),
+    Placeholder(Placeholder),
 }
 
 struct RactorGate;
@@ -92,6 +95,15 @@ impl Actor for RactorGate {
                     return Err("the database is down".into());
                 }
             }
+            Command::ScheduleSleep(millis) => {
+                for _ in 0..2 {
+                    let (port, slept) = oneshot::channel();
+                    let command = Command::Sleep(Sleep((*millis).into()), port.into());
+                    myself.send_message(command).unwrap();
+                    tokio::spawn(slept);
+                }
+            }
+            Command::Placeholder(_) => unreachable!("the adapter replaces each placeholder"),
         }
         Ok(())
     }
@@ -133,7 +145,7 @@ impl Handler<Sleep> for ActixGate {
 }
 
 fn spawn() -> Spawned<Command> {
-    adapter::ractor::spawn(None, RactorGate, ()).unwrap()
+    adapter::ractor::spawn(None, RactorGate, (), Command::Placeholder).unwrap()
 }
 
 fn host_ractor_gates(node: &Node) {
@@ -208,6 +220,43 @@ async fn own_message_of_a_ractor_actor_does_not_end_a_turn() {
     gate.send(&100_u8).await.unwrap();
     gate.send(&200_u64).await.unwrap();
     check_all_arrive(&node, 5).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn own_message_of_the_same_variant_does_not_end_a_turn() {
+    let node = start_alone().await;
+    let gates = adapter::entities(|_| spawn()).answer(Command::Wait).answer(Command::Open);
+    // A forwarded `Sleep` fails, because its reply port is closed.
+    let failing = |millis: u64, _: RpcReplyPort<()>| {
+        Command::Sleep(Sleep(millis), oneshot::channel().0.into())
+    };
+    let gates = gates.accept(Command::ScheduleSleep).answer(failing);
+    gates.on(&node, "gate").shards(16).start().unwrap();
+    let gate = node.entity("gate", "a");
+    // The failing message waits behind the actor's own messages.
+    gate.send(&100_u16).await.unwrap();
+    gate.send(&200_u64).await.unwrap();
+    check_all_arrive(&node, 5).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn direct_message_of_the_same_variant_does_not_end_a_permit() {
+    let node = start_alone().await;
+    let gate = spawn();
+    let (port, slept) = oneshot::channel();
+    gate.actor_ref().send_message(Command::Tick(100)).unwrap();
+    gate.actor_ref().send_message(Command::Sleep(Sleep(1), port.into())).unwrap();
+    let path = gate.into_builder().answer(Command::Sleep).register(&node, "/user/gate").unwrap();
+    node.resolve(path).unwrap().tell(&Sleep(3_600_000)).unwrap();
+    slept.await.unwrap();
+    assert_eq!(node.shutdown(Duration::from_secs(1)).await.unhandled, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn ractor_actor_fails_if_other_messages_share_the_variant_of_the_placeholder() {
+    let gate = adapter::ractor::spawn(None, RactorGate, (), |_| Command::Tick(0)).unwrap();
+    gate.actor_ref().send_message(Command::Tick(1)).unwrap();
+    gate.actor_ref().wait(Some(TIMEOUT)).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

@@ -133,7 +133,8 @@ async fn ractor_actors_work_as_entities() {
         let counters = counters.clone();
         let till = move |_: EntityId| {
             let (sender, _) = mpsc::unbounded_channel();
-            adapter::ractor::spawn(None, RactorTill(sender), counters.till()).unwrap()
+            let till = RactorTill(sender);
+            adapter::ractor::spawn(None, till, counters.till(), TillMsg::Placeholder).unwrap()
         };
         let tills = adapter::entities(till).accept(TillMsg::Add).accept(TillMsg::Sleep);
         tills.answer(TillMsg::Count).answer(TillMsg::Close).on(node, "till")

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort, SupervisionEvent};
 use tellwire::adapter;
-use tellwire::adapter::ractor::Received;
+use tellwire::adapter::ractor::{Placeholder, Received};
 use tellwire::event::Reason;
 use tellwire::node::{AskError, RegisterError};
 use tokio::sync::mpsc;
@@ -19,6 +19,7 @@ pub(crate) enum TillMsg {
     Sleep(Received<Sleep>),
     Count(Count, RpcReplyPort<Result<u32, String>>),
     Close(Close, RpcReplyPort<()>),
+    Placeholder(Placeholder),
 }
 
 pub(crate) struct RactorTill(pub(crate) mpsc::UnboundedSender<String>);
@@ -51,6 +52,7 @@ impl Actor for RactorTill {
                 reply.send(())?;
                 myself.stop(None);
             }
+            TillMsg::Placeholder(_) => unreachable!("the adapter replaces each placeholder"),
         }
         Ok(())
     }

@@ -17,7 +17,7 @@ use crate::{Add, Count, TIMEOUT, Till, start_alone, wait_until};
 
 fn ractor_till() -> Spawned<TillMsg> {
     let till = RactorTill(mpsc::unbounded_channel().0);
-    adapter::ractor::spawn(None, till, Till::default()).unwrap()
+    adapter::ractor::spawn(None, till, Till::default(), TillMsg::Placeholder).unwrap()
 }
 
 /// Posts a message to a till whose sum is 1, and returns whether the post is still stored later.

@@ -1,4 +1,9 @@
 //! Spawned ractor actors: actors inside a wrapper that reports when a handler has returned.
+//!
+//! ractor's mailbox holds only values of the actor's message type, in which the wrapper can see
+//! nothing but the enum variant. Other code may send any of the application's variants, so a
+//! forwarded message waits in the [`Tracker`], and a [`Placeholder`] takes its place in the
+//! mailbox. The message thereby keeps its order relative to the messages that are sent directly.
 
 use std::collections::VecDeque;
 use std::mem::{Discriminant, discriminant};
@@ -19,8 +24,25 @@ use super::{RactorActor, ractor};
 /// `adapter::entities` requires this function. The entity forwards a message only after the
 /// previous handler has returned, so if a handler fails, the next actor gets the waiting messages.
 ///
-/// The adapter recognizes its messages by their enum variant. If other code sends the same variant
-/// directly to the actor, an entity may forward a message early, behind a running handler.
+/// The actor's message type must be an enum with a variant that holds only a [`Placeholder`], and
+/// `placeholder` is that variant. The handler never receives the variant.
+///
+/// ```no_run,standalone_crate
+/// use ractor::{Actor, RpcReplyPort, SpawnErr};
+/// use tellwire::adapter::ractor::{Placeholder, Spawned, spawn};
+///
+/// enum CartMsg {
+///     Total((), RpcReplyPort<u32>),
+///     Placeholder(Placeholder),
+/// }
+///
+/// fn start<A>(cart: A) -> Result<Spawned<CartMsg>, SpawnErr>
+/// where
+///     A: Actor<Msg = CartMsg, Arguments = ()>,
+/// {
+///     spawn(None, cart, (), CartMsg::Placeholder)
+/// }
+/// ```
 ///
 /// # Errors
 /// Returns ractor's `SpawnErr` if `name` is already registered.
@@ -28,13 +50,16 @@ pub fn spawn<A: Actor>(
     name: Option<ActorName>,
     actor: A,
     arguments: A::Arguments,
+    placeholder: fn(Placeholder) -> A::Msg,
 ) -> Result<Spawned<A::Msg>, SpawnErr> {
     let tracker = Arc::new(Tracker {
+        placeholder,
         queue: Mutex::default(),
         has_dropped_message: AtomicBool::new(false),
         start_error: OnceLock::new(),
     });
-    let wrapper = Wrapper { actor, tracker: Arc::clone(&tracker) };
+    let placeholder = discriminant(&placeholder(Placeholder(())));
+    let wrapper = Wrapper { actor, placeholder, tracker: Arc::clone(&tracker) };
     let (actor, _) = ActorRuntime::spawn_instant(name, wrapper, arguments)?;
     Ok(Spawned { actor, tracker })
 }
@@ -45,8 +70,14 @@ pub struct Spawned<T> {
     pub(super) tracker: Arc<Tracker<T>>,
 }
 
+/// The place of a forwarded message in the mailbox of an actor from [`spawn`]. It lets the adapter
+/// tell its own messages from those that other code sends to the actor.
+#[derive(Debug)]
+pub struct Placeholder(());
+
 /// The state that an actor's wrapper shares with the adapter.
 pub(super) struct Tracker<T> {
+    placeholder: fn(Placeholder) -> T,
     /// The forwarded messages whose handlers have not returned, in the order of the mailbox. The
     /// limit on messages in flight bounds the queue.
     queue: Mutex<VecDeque<Queued<T>>>,
@@ -55,16 +86,15 @@ pub(super) struct Tracker<T> {
 }
 
 struct Queued<T> {
-    /// The only property of a `T` that is visible here. A message that other code has sent to the
-    /// actor must not end the turn of a forwarded message.
-    variant: Discriminant<T>,
-    is_taken: bool,
+    /// `None` once the handler has started.
+    message: Option<T>,
     _guard: Box<dyn Send>,
 }
 
 /// An actor that delegates to `actor`, with the same message and state types.
 struct Wrapper<A: Actor> {
     actor: A,
+    placeholder: Discriminant<A::Msg>,
     tracker: Arc<Tracker<A::Msg>>,
 }
 
@@ -85,12 +115,12 @@ impl<T: Message> Tracker<T> {
     /// Sends `message`, and returns whether the actor was alive. `guard` is dropped when the
     /// handler has succeeded, or else when the actor has terminated.
     pub(super) fn send(&self, actor: &ActorRef<T>, message: T, guard: impl Send + 'static) -> bool {
-        let variant = discriminant(&message);
+        let placeholder = (self.placeholder)(Placeholder(()));
         // The lock keeps the wrapper from taking the message before the message is in the queue.
         let mut queue = self.queue.lock();
-        let sent = actor.send_message(message);
+        let sent = actor.send_message(placeholder);
         if sent.is_ok() {
-            queue.push_back(Queued { variant, is_taken: false, _guard: Box::new(guard) });
+            queue.push_back(Queued { message: Some(message), _guard: Box::new(guard) });
         }
         drop(queue);
         sent.is_ok()
@@ -106,12 +136,9 @@ impl<T: Message> Tracker<T> {
         self.start_error.get().cloned()
     }
 
-    /// Records that a handler starts, and returns whether `message` is the next forwarded message.
-    fn take(&self, message: &T) -> bool {
-        let mut queue = self.queue.lock();
-        let Some(next) = queue.front_mut() else { return false };
-        next.is_taken = next.variant == discriminant(message);
-        next.is_taken
+    /// Takes the message for which the next placeholder stands.
+    fn take(&self) -> Option<T> {
+        self.queue.lock().front_mut()?.message.take()
     }
 
     fn record_start_error(&self, error: &ActorProcessingErr) {
@@ -156,9 +183,11 @@ impl<A: Actor> Actor for Wrapper<A> {
         message: A::Msg,
         state: &mut A::State,
     ) -> Result<(), ActorProcessingErr> {
-        let is_forwarded = self.tracker.take(&message);
-        // After an error or a panic, the message stays in the queue, so that nothing is forwarded
-        // to the terminating actor.
+        let is_forwarded = discriminant(&message) == self.placeholder;
+        let message =
+            if is_forwarded { self.tracker.take().ok_or(SHARED_VARIANT)? } else { message };
+        // After an error or a panic, the entry stays in the queue, so that nothing is forwarded to
+        // the terminating actor.
         self.actor.handle(myself, message, state).await?;
         if is_forwarded {
             let handled = self.tracker.queue.lock().pop_front();
@@ -182,9 +211,12 @@ impl<A: Actor> Drop for Wrapper<A> {
     /// stopped, so no further message enters the queue.
     fn drop(&mut self) {
         let queue = std::mem::take(&mut *self.tracker.queue.lock());
-        let has_dropped_message = queue.iter().any(|message| !message.is_taken);
+        let has_dropped_message = queue.iter().any(|queued| queued.message.is_some());
         self.tracker.has_dropped_message.store(has_dropped_message, Ordering::Release);
     }
 }
 
 debug_by!(Spawned<T>, |spawned| spawned.actor.get_id());
+
+const SHARED_VARIANT: &str = "a message was sent in the variant that is reserved for \
+                              `Placeholder`; pass `spawn` a variant that holds nothing else";
