@@ -117,6 +117,11 @@ impl Membership {
         }
     }
 
+    /// Returns whether any member has reported an incarnation as terminated.
+    pub(super) fn is_terminated(&self, node: &UniqueAddress) -> bool {
+        self.gossip.reachability().aggregate(node) == ReachabilityStatus::Terminated
+    }
+
     /// Downs an incarnation that has been replaced by a new incarnation.
     ///
     /// If this node may have been removed during a process pause, the node also downs itself. The

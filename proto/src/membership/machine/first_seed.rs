@@ -26,6 +26,7 @@ use crate::address::{Address, UniqueAddress};
 use crate::membership::event::SINGLE_NODE;
 use crate::membership::member::{Member, MemberStatus};
 use crate::membership::pdu::Admission;
+use crate::membership::send_queue::PendingSend;
 
 /// What keeps a node from running work in a second cluster after a restart.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -116,9 +117,17 @@ impl Membership {
 
     pub(super) fn probe_seed_if_due(&mut self, now: Instant) {
         let is_due = self.next_seed_probe().is_some_and(|due| due <= now);
-        if let Some(seed) = self.watched_seed().filter(|_| is_due).cloned() {
-            self.first_seed.asked_at = Some(now);
-            self.probe(seed);
+        let Some(seed) = self.watched_seed().filter(|_| is_due).cloned() else { return };
+        self.first_seed.asked_at = Some(now);
+        // A probe tells its receiver that it is no member. A seed that may still be a member gets
+        // gossip instead, whose dial reveals a new incarnation.
+        let may_be_running = |member: &&Member| {
+            member.status() != MemberStatus::Down && !self.is_terminated(member.node())
+        };
+        let listed = self.gossip.members_at(&seed).find(may_be_running).map(Member::node).cloned();
+        match listed {
+            Some(node) => self.send_queue.push(PendingSend::Status(node)),
+            None => self.probe(seed),
         }
     }
 

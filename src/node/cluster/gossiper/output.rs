@@ -99,7 +99,8 @@ impl Gossiper {
                 // After a process pause, the accumulated link failures would cause a long backoff
                 // before the next dial.
                 let is_query = matches!(pdu, MembershipPdu::InitJoin { .. });
-                if is_query && self.machine.watched_seed() == Some(to) {
+                let is_status = matches!(pdu, MembershipPdu::Status(_));
+                if (is_query || is_status) && self.machine.watched_seed() == Some(to) {
                     Redial::handle_seed_query(&peer);
                 } else if is_query || self.machine.may_be_removed() {
                     self.redial.handle_query(now(), &peer);
