@@ -13,6 +13,13 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::path::Path;
 
+/// Fsyncs the parent directory, so that the file's name survives a machine crash.
+pub(crate) fn fsync_parent(path: &Path) -> io::Result<()> {
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    // Only Unix can open a directory like a file.
+    if cfg!(unix) { File::open(parent.unwrap_or(Path::new(".")))?.sync_all() } else { Ok(()) }
+}
+
 /// Returns options for writing a file that, if newly created, only its owner can access.
 ///
 /// An existing file keeps its mode. On platforms without file modes, a new file inherits the

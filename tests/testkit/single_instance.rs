@@ -2,13 +2,16 @@
 //! accepts a singleton.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
+mod voters;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use tellwire::Node;
 use tellwire::diagnostic::Code;
-use tellwire::membership::Phase;
+use tellwire::membership::downing::StableAfter;
+use tellwire::membership::{ClusterSettings, Phase};
 use tellwire::node::cluster::UpError;
 use tellwire::node::{Actor, Context, NodeBuilder};
 use tellwire::settings::Preset;
@@ -44,56 +47,6 @@ async fn random_faults_cause_no_overlap_with_members_files() {
 #[tokio::test(start_paused = true)]
 async fn random_faults_cause_no_overlap_with_backend() {
     check_random_faults(Guard::Backend).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn node_that_restarts_on_losing_side_does_not_count_twice() {
-    for (crash_after, down_for) in [(5_500, 400), (11_300, 200), (5_600, 52_000)] {
-        let (network, runs) = start_hosts(lan(5).seeds([0])).await;
-        network.split(&[&[1, 2, 4], &[0, 3]]).unwrap();
-        sleep(Duration::from_millis(crash_after)).await;
-        network.crash(1).await.unwrap();
-        sleep(Duration::from_millis(down_for)).await;
-        separate(&network, &[2, 4]);
-        runs.restart(&network, [1]).await;
-        runs.check_and_heal(&network).await;
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn outdated_members_files_form_no_second_cluster() {
-    let (network, runs) = start_hosts(lan(5).seeds([0])).await;
-    for node in [4, 3, 2] {
-        network.crash(node).await.unwrap();
-        sleep(Duration::from_secs(10)).await;
-    }
-    separate(&network, &[0, 1]);
-    runs.restart(&network, [2, 3, 4]).await;
-    runs.check_and_heal(&network).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn founder_runs_no_work_without_the_nodes_that_it_counted() {
-    let (network, runs) = start_hosts(lan(3).seeds([0])).await;
-    for node in 0..3 {
-        network.crash(node).await.unwrap();
-    }
-    runs.restart(&network, [0, 1]).await;
-    // Node 0 has the answer of node 1, and is about to stop waiting for node 2.
-    sleep(Duration::from_millis(3_500)).await;
-    separate(&network, &[0]);
-    runs.restart(&network, [2]).await;
-    runs.check_and_heal(&network).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn majority_recovers_from_power_failure_without_the_rest() {
-    let (network, runs) = start_hosts(lan(5).seeds([0])).await;
-    for node in 0..5 {
-        network.crash(node).await.unwrap();
-    }
-    runs.restart(&network, [2, 3, 4]).await;
-    until("the singleton runs again", || runs.started() == 2).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -141,6 +94,31 @@ async fn members_find_sole_seed_that_restarts_with_empty_members_file() {
         runs.host(&network.restart(0).await.unwrap()).unwrap();
         runs.wait_for_recovery(&network).await;
         assert_eq!(runs.overlaps(), 0, "after {down_for} ms");
+    }
+}
+
+/// Members keep contacting an unreachable first seed, which must not conclude that it was removed.
+#[tokio::test(start_paused = true)]
+async fn first_seed_stays_member_when_partition_heals() {
+    for guard in [Guard::OneMachine, Guard::MembersFiles] {
+        let mut settings = ClusterSettings::lan();
+        settings.downing.stable_after = StableAfter::Fixed(60 * MINUTE);
+        let builder = guard.apply(lan(5).seeds([0]), 5).0;
+        let builder = builder
+            .each(move |_, node| node.preset(Preset::Lan).cluster_settings(settings.clone()));
+        let network = builder.start().await.unwrap();
+        network.members().all_up(5).await;
+        let incarnations = || Vec::from_iter(network.nodes().iter().map(Node::unique_address));
+        let before = incarnations();
+        network.cut(0, 4).unwrap();
+        sleep(Duration::from_secs(10)).await;
+        // The seed misses some heartbeat replies from the other members, but not enough to suspect
+        // them.
+        network.isolate(0).unwrap();
+        sleep(Duration::from_secs(3)).await;
+        network.recover();
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(incarnations(), before, "{guard:?}");
     }
 }
 
@@ -310,23 +288,47 @@ async fn check_random_restarts(guard: Guard) {
 
 /// Draws the order and the delays of partitions, crashes and restarts of any nodes. Then heals the
 /// network and restarts the crashed nodes, after which the cluster must recover.
+///
+/// With members files, a run may also have a minimum size, slow disks, or a singleton that first
+/// starts during the faults.
 #[expect(clippy::print_stdout, reason = "a failure shows the seed and its faults")]
 async fn check_random_faults(guard: Guard) {
     for seed in Seeds::from_environment(3).range() {
         let mut rng = fastrand::Rng::with_seed(seed);
         let size = rng.choice([2, 3, 3, 4, 5, 5, 5, 6, 7]).unwrap();
         let builder = lan(size).seed(seed).seeds(0..rng.usize(1..=size.min(3)));
-        let (builder, connections) = guard.apply(builder, size);
-        let (network, runs) = start_hosts(builder).await;
+        let (mut builder, connections) = guard.apply(builder, size);
+        let has_files = guard == Guard::MembersFiles;
+        let count = rng.usize(2..=8);
+        let minimum = if has_files && rng.u8(..4) == 0 { rng.usize(2..=size) } else { 0 };
+        if minimum > 0 {
+            builder = with_minimum(builder, minimum);
+        }
+        let first_work = if has_files && rng.bool() { rng.usize(1..=count) } else { 0 };
+        let (network, runs) = if first_work == 0 {
+            start_hosts(builder).await
+        } else {
+            (builder.start().await.unwrap(), Runs::default())
+        };
+        network.members().all_up(size).await;
+        // Until the first work starts, a file that lags behind is a stale file.
+        for node in (0..size).filter(|_| first_work == 0) {
+            let delay = rng.choice([0, 0, 0, 30, 2_000]).unwrap();
+            network.delay_members_file(node, Duration::from_millis(delay)).unwrap();
+        }
+        let has_work = first_work == 0;
         let mut faults =
-            Faults { network: &network, runs: &runs, connections, rng, side: Vec::new() };
-        let mut history = Vec::new();
-        for _ in 0..faults.rng.usize(2..=8) {
+            Faults { network: &network, runs: &runs, connections, rng, side: Vec::new(), has_work };
+        let mut history = vec![format!("minimum {minimum}, work after {first_work} faults")];
+        for step in 1..=count {
             let fault = faults.inject().await;
             // A second cluster needs about half a minute before it runs the singleton.
             let is_quiet = faults.rng.u8(..4) == 0;
             let delay = if is_quiet { MINUTE / 2 } else { critical_delay(&mut faults.rng) };
             sleep(delay).await;
+            if step == first_work {
+                faults.start_work();
+            }
             history.push(format!("{fault}, {delay:?}, {} overlaps", runs.overlaps()));
         }
         println!("TELLWIRE_SEED={seed}, {size} nodes: {history:#?}");
@@ -347,6 +349,8 @@ struct Faults<'a> {
     rng: fastrand::Rng,
     /// The nodes that are separated from the rest.
     side: Vec<usize>,
+    /// Whether the nodes host the singleton.
+    has_work: bool,
 }
 
 impl Faults<'_> {
@@ -404,7 +408,17 @@ impl Faults<'_> {
     async fn restart(&self, nodes: impl IntoIterator<Item = usize>) {
         for node in nodes {
             self.connections[node].set_away(false);
-            self.runs.restart(self.network, [node]).await;
+            let node = self.network.restart(node).await.unwrap();
+            if self.has_work {
+                self.runs.host(&node).unwrap();
+            }
+        }
+    }
+
+    fn start_work(&mut self) {
+        self.has_work = true;
+        for node in self.network.nodes() {
+            self.runs.host(&node).unwrap();
         }
     }
 
@@ -438,6 +452,12 @@ fn random_duration(rng: &mut fastrand::Rng) -> Duration {
 fn lan(size: usize) -> NetworkBuilder {
     let builder = Network::builder(size).trace_lines(0).invariants(Vec::new());
     builder.each(|_, node| node.preset(Preset::Lan))
+}
+
+fn with_minimum(builder: NetworkBuilder, members: usize) -> NetworkBuilder {
+    let mut settings = ClusterSettings::lan();
+    settings.minimum.members = members;
+    builder.each(move |_, node| node.preset(Preset::Lan).cluster_settings(settings.clone()))
 }
 
 /// Starts a cluster in which every node is on standby for the singleton.

@@ -63,9 +63,14 @@ impl VoterReports {
 
     /// Discards the report of an earlier incarnation of `node`.
     pub(super) fn handle_answer(&mut self, node: &UniqueAddress) {
-        if self.0.get(node.address()).is_some_and(|(uid, _)| *uid != node.uid()) {
+        if self.is_outdated(node) {
             self.0.remove(node.address());
         }
+    }
+
+    /// Returns whether the report for the address of `node` is from another incarnation.
+    pub(super) fn is_outdated(&self, node: &UniqueAddress) -> bool {
+        self.0.get(node.address()).is_some_and(|(uid, _)| *uid != node.uid())
     }
 
     /// Returns the sets of `node`. A node that has reported none always counts.

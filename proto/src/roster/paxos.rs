@@ -1,7 +1,7 @@
 //! Single-decree Paxos, with which the voters of an epoch choose the next epoch.
 //!
-//! Nothing is stored on disk. A restarted node is a new incarnation without a seat, so it cannot
-//! contradict the votes of its predecessor.
+//! Ballots are not stored on disk. A restarted node is a new incarnation without a seat, so it
+//! cannot contradict the votes of its predecessor.
 
 use std::collections::BTreeSet;
 
@@ -46,12 +46,17 @@ impl Acceptor {
 
     /// Accepts a change, unless a higher ballot was promised. Returns whether it was accepted.
     pub(super) fn accept(&mut self, ballot: Ballot, change: Change) -> bool {
-        if self.promised > Some(ballot) {
+        if !self.may_accept(ballot) {
             return false;
         }
         self.promised = Some(ballot);
         self.accepted = Some((ballot, change));
         true
+    }
+
+    /// Returns whether no higher ballot was promised.
+    pub(super) fn may_accept(&self, ballot: Ballot) -> bool {
+        self.promised <= Some(ballot)
     }
 
     /// Returns the latest accepted change.

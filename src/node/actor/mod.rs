@@ -8,9 +8,9 @@ mod context;
 pub(crate) mod effect_error;
 #[cfg(feature = "entities")]
 pub(crate) mod entity;
+mod fallible;
 #[cfg(feature = "entities")]
 pub(crate) mod forgotten;
-mod fallible;
 mod protocol;
 mod restart;
 mod span;

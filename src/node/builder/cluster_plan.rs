@@ -174,6 +174,7 @@ impl ClusterPlan {
         let seeds = known.seeds()?;
         let join = self.settings.join.clone();
         let formation_rule = self.formation_rule();
+        let has_members_file = self.has_members_file();
         let profile = self.profile()?;
         let may_get_seeds = source.is_some() || known.file.is_some();
         let expects_others = may_get_seeds
@@ -214,6 +215,7 @@ impl ClusterPlan {
         if self.advertises {
             machine.ask_first();
         }
+        let kind_files = known.remembered.as_ref().map(|record| record.kind_files.clone());
         let remembered = known.remembered.filter(|_| !is_standalone);
         match remembered
             .map(|remembered| (members_file_use(&remembered, local.address(), &seeds), remembered))
@@ -240,6 +242,10 @@ impl ClusterPlan {
             _ => {}
         }
         let (cluster, channels) = Cluster::new(&machine, profile, rules, settings, failover);
+        cluster.restore_kind_files(kind_files.unwrap_or_default());
+        if has_members_file {
+            cluster.failover().set_recorded(Arc::default());
+        }
         if expects_others {
             cluster.expect_others();
         }
@@ -275,17 +281,22 @@ impl ClusterPlan {
         self.simulated_file.as_ref().filter(|_| is_needed)
     }
 
-    fn formation_rule(&self) -> FormationRule {
-        let has_file = self.members_file.is_some();
+    fn has_members_file(&self) -> bool {
         #[cfg(feature = "testkit")]
-        let has_file = has_file || self.simulated_file().is_some();
+        if self.simulated_file().is_some() {
+            return true;
+        }
+        self.members_file.is_some()
+    }
+
+    fn formation_rule(&self) -> FormationRule {
         match self.reach {
             // A node with a sink forms no cluster.
             _ if self.lease.is_some() || self.sink.is_some() => FormationRule::Timeout,
             Some(Reach::OneMachine { has_fixed_address }) => {
                 FormationRule::OneMachine { has_fixed_address }
             }
-            _ if has_file => FormationRule::MembersFile,
+            _ if self.has_members_file() => FormationRule::MembersFile,
             _ if self.without_seeds == WithoutSeeds::FormsCluster => FormationRule::SingleNode,
             _ => FormationRule::Unguarded,
         }

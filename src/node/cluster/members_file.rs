@@ -20,6 +20,9 @@
 //! A line `# voters: ADDRESS ADDRESS` lists a set of voters that may still be running the cluster,
 //! beginning with the oldest. Version `06f4296f` reads the line as a comment.
 //!
+//! A line `# store ID GENERATION KIND` names a file store that has data of a kind of entities. That
+//! line is a comment for `06f4296f` too.
+//!
 //! # Forming a cluster from members files
 //!
 //! Restarted nodes form a cluster only if they are *sufficient*, which means that they would have
@@ -40,6 +43,7 @@
 //!   the exit of a member that kept the nodes out. The wait applies as long as any of the nodes
 //!   that formed the cluster is a member.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Seek, Write};
 use std::path::{Path, PathBuf};
@@ -50,8 +54,9 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::address::Address;
+use crate::deterministic::watch;
 use crate::diagnostic::{Code, Diagnostic};
-use crate::files::{copy_ownership, display_path, private_options};
+use crate::files::{copy_ownership, display_path, fsync_parent, private_options};
 use crate::membership::ClusterId;
 use crate::membership::event::StopCause;
 use crate::membership::machine::{MAX_SEEDS, Phase};
@@ -80,6 +85,41 @@ pub(crate) struct MembersRecord {
     pub(crate) is_not_yet_up: bool,
     /// The voter sets of which a new cluster needs a quorum before this node counts toward it.
     pub(crate) voters: Vec<VoterSet>,
+    pub(crate) kind_files: KindFiles,
+}
+
+/// The file stores that have data of entity kinds, each with how often it has been reclaimed.
+pub(crate) type KindFiles = BTreeMap<KindFile, u64>;
+
+/// A file store that has data of a kind of entities.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct KindFile {
+    pub(crate) kind: String,
+    /// The ID of the store.
+    pub(crate) store: u128,
+}
+
+#[cfg(feature = "entities")]
+impl Cluster {
+    /// Returns the file stores that this node remembers.
+    pub(crate) fn kind_files(&self) -> KindFiles {
+        self.shared.kind_files.borrow().clone()
+    }
+
+    /// Adds a file store to the members file.
+    pub(crate) fn remember_kind_file(&self, file: KindFile, generation: u64) {
+        self.shared.kind_files.send_if_modified(|files| {
+            let is_new = match files.get(&file) {
+                Some(known) => *known < generation,
+                // The name comes from a peer, and must fit into a line.
+                None => files.len() < MAX_KIND_FILES && !file.kind.contains(char::is_control),
+            };
+            if is_new {
+                files.insert(file, generation);
+            }
+            is_new
+        });
+    }
 }
 
 impl MembersRecord {
@@ -176,6 +216,7 @@ impl MembersFile {
             roles,
             is_not_yet_up,
             voters: text.lines().filter_map(parse_voters).collect(),
+            kind_files: text.lines().filter_map(parse_kind_file).collect(),
         }))
     }
 
@@ -199,7 +240,10 @@ impl MembersFile {
         let voters = record.voters.iter().map(format_voters);
         let roles =
             record.roles.iter().map(|(role, member)| format!("{ROLE_PREFIX}{role}: {member}\n"));
-        for section in [String::from_iter(voters), String::from_iter(roles)] {
+        let files = record.kind_files.iter().map(|(KindFile { kind, store }, generation)| {
+            format!("{STORE_PREFIX}{store:032x} {generation} {kind}\n")
+        });
+        for section in [String::from_iter(voters), roles.collect(), files.collect()] {
             // A larger file would be refused, and a partial list would be wrong.
             if ((text.len() + section.len()) as u64) < MAX_FILE_BYTES {
                 text += &section;
@@ -232,7 +276,8 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
         }
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
-        fs::rename(&temp, path)
+        fs::rename(&temp, path)?;
+        fsync_parent(path)
     });
     if changes_owner && result.is_ok() {
         log_warning(&format!(
@@ -272,19 +317,23 @@ pub(crate) async fn run(core: Arc<Core>, file: MembersFile, cluster: Cluster) {
     let mut view = cluster.view();
     let mut has_failed = false;
     let clear_problem = || core.diagnostics().clear(Code::NodeMembersFileFailed, core.address());
+    let mut recorder = Recorder::new(&cluster);
+    let failover = Arc::clone(cluster.failover());
     drop(cluster);
     let read = file.read();
     let mut is_foreign = read.is_err();
     let mut written = read.ok().flatten();
-    let mut recorder = Recorder::default();
     loop {
         // Retry a failed write even if the membership does not change.
         let retry_delay = if has_failed { RETRY_INTERVAL } else { Duration::MAX };
-        if let Ok(Err(_)) = timeout(retry_delay, view.changed()).await {
+        if timeout(retry_delay, recorder.wait_for_change(&mut view)).await == Ok(false) {
             return;
         }
-        let current = recorder.next(&view.borrow_and_update(), written.as_ref());
+        let (current, voters) = recorder.next(&view.borrow_and_update(), written.as_ref());
+        // After a failed write, the file may hold either record.
+        let current = current.or_else(|| written.clone().filter(|_| has_failed));
         if current.is_none() {
+            failover.set_recorded(voters);
             has_failed = false;
             clear_problem();
             continue;
@@ -308,12 +357,15 @@ pub(crate) async fn run(core: Arc<Core>, file: MembersFile, cluster: Cluster) {
         match result {
             Ok(()) => {
                 (written, is_foreign) = (current, false);
+                failover.set_recorded(voters);
                 clear_problem();
             }
             Err(error) => {
                 let path = display_path(&file.path);
-                let message =
-                    format!("failed to write the members file, will retry: {path}: {error}");
+                let message = format!(
+                    "failed to write the members file, will retry; until then, this node does not \
+                     vote in a failover: {path}: {error}"
+                );
                 let problem = Diagnostic::new(Code::NodeMembersFileFailed, core.address(), message);
                 core.diagnostics().raise(problem);
             }
@@ -322,14 +374,37 @@ pub(crate) async fn run(core: Arc<Core>, file: MembersFile, cluster: Cluster) {
 }
 
 /// Selects the views that are recorded.
-#[derive(Default)]
 pub(super) struct Recorder {
     was_exiting: bool,
+    kind_files: watch::Receiver<KindFiles>,
 }
 
 impl Recorder {
-    /// Returns the record of `view`, if the record should replace `written`.
+    pub(super) fn new(cluster: &Cluster) -> Self {
+        Self { was_exiting: false, kind_files: cluster.shared.kind_files.subscribe() }
+    }
+
+    /// Waits until the record may have changed. Returns `false` if the node has stopped.
+    pub(super) async fn wait_for_change(
+        &mut self,
+        view: &mut watch::Receiver<ClusterView>,
+    ) -> bool {
+        tokio::select! { biased;
+            Ok(()) = self.kind_files.changed() => true,
+            changed = view.changed() => changed.is_ok(),
+        }
+    }
+
+    /// Returns the record of `view`, if the record should replace `written`, and the view's voters.
     pub(super) fn next(
+        &mut self,
+        view: &ClusterView,
+        written: Option<&MembersRecord>,
+    ) -> (Option<MembersRecord>, Arc<[VoterSet]>) {
+        (self.record(view, written), Arc::clone(&view.voters))
+    }
+
+    fn record(
         &mut self,
         view: &ClusterView,
         written: Option<&MembersRecord>,
@@ -340,10 +415,16 @@ impl Recorder {
         let is_late = self.was_exiting && is_exiting(view);
         self.was_exiting = is_exiting(view);
         view.state.cluster()?;
-        let record = record_from_view(view).filter(|record| !is_late && record.replaces(written));
+        // The roster may give this node a vote before gossip tells the node that it is `Up`.
+        let own = view.state.self_member().map(|member| member.node().address());
+        let is_voter = |set: &VoterSet| own.is_some_and(|own| set.addresses().contains(own));
+        let needs_record = written.is_none() && view.voters.iter().any(is_voter);
+        let record = record_from_view(view)
+            .filter(|record| needs_record || !is_late && record.replaces(written));
         // The voters are always kept up to date, because a leaving or downed node still votes.
         let record = record.or_else(|| written.cloned())?;
-        let record = MembersRecord { voters: view.voters.to_vec(), ..record };
+        let kind_files = self.kind_files.borrow().clone();
+        let record = MembersRecord { voters: view.voters.to_vec(), kind_files, ..record };
         (written != Some(&record)).then_some(record)
     }
 }
@@ -390,6 +471,7 @@ fn record_from_view(view: &ClusterView) -> Option<MembersRecord> {
         roles,
         is_not_yet_up,
         voters: view.voters.to_vec(),
+        kind_files: KindFiles::new(),
     })
 }
 
@@ -401,6 +483,13 @@ fn format_voters(set: &VoterSet) -> String {
 fn parse_voters(line: &str) -> Option<VoterSet> {
     let addresses = line.trim().strip_prefix(VOTERS_PREFIX)?.split_whitespace();
     VoterSet::new(addresses.map(str::parse).collect::<Result<Vec<Address>, _>>().ok()?)
+}
+
+fn parse_kind_file(line: &str) -> Option<(KindFile, u64)> {
+    let (store, rest) = line.trim().strip_prefix(STORE_PREFIX)?.split_once(' ')?;
+    let (generation, kind) = rest.split_once(' ')?;
+    let file = KindFile { kind: kind.to_owned(), store: u128::from_str_radix(store, 16).ok()? };
+    Some((file, generation.parse().ok()?))
 }
 
 /// Returns the index of the youngest member whose data centre has at least `MIN_PER_DATA_CENTRE`
@@ -431,6 +520,11 @@ const DATA_CENTRE_PREFIX: &str = "# in ";
 const ROLE_PREFIX: &str = "# as ";
 /// The prefix of a line that lists a set of voters.
 const VOTERS_PREFIX: &str = "# voters: ";
+/// The prefix of a line that names a file store.
+const STORE_PREFIX: &str = "# store ";
+/// The maximum number of remembered file stores, whose lines then take about half of the file.
+#[cfg(feature = "entities")]
+const MAX_KIND_FILES: usize = 512;
 /// The number of members per data centre that are recorded in preference to additional, older
 /// members of other data centres.
 const MIN_PER_DATA_CENTRE: usize = 5;
@@ -465,6 +559,7 @@ mod tests {
             centres: ["north", "south"].map(String::from).into(),
             is_not_yet_up: false,
             voters: voters.into(),
+            kind_files: [(KindFile { kind: "account".to_owned(), store: 0xf11e }, 2)].into(),
         };
         file.write(&record).unwrap();
         assert_eq!(file.read(), Ok(Some(record.clone())));
@@ -493,6 +588,7 @@ mod tests {
             roles: Vec::new(),
             is_not_yet_up: false,
             voters: Vec::new(),
+            kind_files: KindFiles::new(),
         };
         // Simulate a world-readable temporary file left by a crash.
         std::fs::write(temp_path(&file.path), "half").unwrap();
@@ -518,6 +614,7 @@ mod tests {
             roles: Vec::new(),
             is_not_yet_up: false,
             voters: Vec::new(),
+            kind_files: KindFiles::new(),
         };
         file.write(&record).unwrap();
         let owners =
@@ -581,6 +678,7 @@ mod tests {
             roles: Vec::new(),
             is_not_yet_up: false,
             voters: Vec::new(),
+            kind_files: KindFiles::new(),
         };
         let long = members(&["tcp://Shop@a:1", "tcp://Shop@b:2"]);
         assert!(file.write(&long).is_err(), "a missing file cannot be overwritten");
@@ -608,6 +706,7 @@ mod tests {
                 roles: Vec::new(),
                 is_not_yet_up: false,
                 voters: Vec::new(),
+                kind_files: KindFiles::new(),
             };
             link.write(&record).unwrap();
             assert_eq!((link.read(), target.read()), (Ok(Some(record.clone())), Ok(Some(record))));

@@ -84,6 +84,7 @@ use crate::node::cluster::discovery::DiscoveryParts;
 use crate::node::cluster::failover::FailoverHandle;
 use crate::node::cluster::inbox::GossipInbox;
 use crate::node::cluster::leaving::PendingWork;
+use crate::node::cluster::members_file::KindFiles;
 use crate::node::cluster::seed_resolver::ResolvedSeeds;
 use crate::node::cluster::seeds::{SeedError, SeedRules};
 use crate::node::cluster::seeds_file::SeedsFile;
@@ -149,6 +150,8 @@ struct HandleShared {
     given_seeds: watch::Sender<SeedList>,
     /// Whether the node has been told to look for other nodes, instead of only admitting them.
     may_join_others: AtomicBool,
+    /// The file stores that the members file lists.
+    kind_files: watch::Sender<KindFiles>,
     /// The description of the seed source, if its last lookup returned no seeds.
     empty_source: watch::Sender<Option<String>>,
     /// The profile that this node advertises.
@@ -326,6 +329,7 @@ impl Cluster {
             succession,
             given_seeds,
             may_join_others: AtomicBool::new(false),
+            kind_files: watch::Sender::default(),
             empty_source: watch::Sender::default(),
             profile: profile.into(),
             formation_rule: machine.formation_rule(),
@@ -381,6 +385,11 @@ impl Cluster {
     /// Records that the node has seeds other than itself, or a source of such seeds.
     pub(crate) fn expect_others(&self) {
         self.shared.may_join_others.store(true, Ordering::Relaxed);
+    }
+
+    /// Sets the file stores that the members file has listed at startup.
+    pub(crate) fn restore_kind_files(&self, files: KindFiles) {
+        self.shared.kind_files.send_replace(files);
     }
 
     /// Returns whether this node would forget its cluster in a restart, and so must not host
@@ -706,7 +715,7 @@ impl Cluster {
         self.shared.inbox.dropped()
     }
 
-    pub(crate) fn failover(&self) -> &FailoverHandle {
+    pub(crate) fn failover(&self) -> &Arc<FailoverHandle> {
         &self.shared.failover
     }
 

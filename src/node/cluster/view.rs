@@ -133,7 +133,7 @@ impl ClusterView {
             || state != self.state
             || standing != self.standing
             || awaits_roster != self.awaits_roster
-            || voters != self.voters;
+            || !Arc::ptr_eq(&voters, &self.voters);
         self.voters = voters;
         self.standing = standing;
         self.awaits_roster = awaits_roster;

@@ -260,6 +260,19 @@ impl Network {
         Ok(())
     }
 
+    /// Makes each later write of a node's members file take `delay`, as a slow disk would. A crash
+    /// during that time loses the write.
+    ///
+    /// # Errors
+    /// Returns [`NetworkError::NoSuchNode`] if the index is out of range.
+    pub fn delay_members_file(&self, node: usize, delay: Duration) -> Result<(), NetworkError> {
+        self.ensure_exists(node)?;
+        if let Some(Some(file)) = self.inner.members_files.get(node) {
+            file.set_write_delay(delay);
+        }
+        Ok(())
+    }
+
     /// Restarts a node with the same address and a new UID. Only the members file remains from the
     /// previous run. A running node is crashed first.
     ///

@@ -275,7 +275,8 @@ impl Membership {
         if let Some(refusal) = self.single_node_refusal(node) {
             return self.refuse_joiner(now, node, refusal);
         }
-        if self.check_probation(now, node) {
+        if self.check_probation(now, node) || self.may_be_outvoted() && !self.gossip.contains(node)
+        {
             // The joiner retries.
             return;
         }
@@ -591,6 +592,7 @@ impl Membership {
                 self.gossip = gossip;
                 self.gossip.mark_seen(&self.own, self.seen_mark());
                 self.become_member(now, cluster);
+                self.report_voters_to_members();
             }
             Ok(_) => self.refusals.record(RefusedPdu::WithoutMe),
             Err(_) => self.refusals.record(RefusedPdu::Malformed),

@@ -54,7 +54,7 @@ impl Membership {
 
     /// Performs the pending leader actions, if this node is the leader.
     pub(super) fn lead(&mut self, now: Instant) {
-        if leader::leader(&self.perspective()) != Some(&self.own) || !self.confirm_or_dissolve(now)
+        if !self.confirm_or_dissolve(now) || leader::leader(&self.perspective()) != Some(&self.own)
         {
             self.unconverged_since = None;
             return;

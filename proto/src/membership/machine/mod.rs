@@ -568,7 +568,13 @@ impl Membership {
             MembershipPdu::ExitingConfirmed { node } => self.confirm_exit(node),
             MembershipPdu::Card { from, card } => self.process_summary(now, &from, card),
             // The rejoining node will send its own request once it discovers this cluster.
-            MembershipPdu::Returning { .. } | MembershipPdu::Voters { .. } => {}
+            MembershipPdu::Returning { .. } => {}
+            MembershipPdu::Voters { from, sets } => {
+                // The report of a new member may overtake the news of its admission.
+                if self.is_unconfirmed() {
+                    self.votes.reports.insert(&from, sets);
+                }
+            }
             MembershipPdu::Offer { from, to, card: summary, removed } => {
                 self.process_offer(now, cluster_merge::Offer { from, to, summary, removed });
             }
@@ -589,6 +595,7 @@ impl Membership {
             self.record_removals(now);
             self.update_agreed_members();
             self.update_votes();
+            self.check_lost_voters(now);
             self.prune_possibly_running();
             self.record_remote_losses(now);
             self.end_probations(now);
@@ -613,6 +620,7 @@ impl Membership {
             Some(MemberStatus::Exiting) if self.termination.handoff_done_at.is_none() => {
                 OwnMark::Withhold
             }
+            _ if self.blocks_convergence() => OwnMark::Withhold,
             _ => OwnMark::Give,
         }
     }

@@ -1,9 +1,18 @@
 //! Votes that outlive a membership: which [voter sets](crate::membership::voters) this node
 //! remembers, and how they restrict a cluster that replaces an earlier one.
 //!
-//! An answer is no promise, because a counted node may go on to help another founder. A replacement
-//! cluster is therefore *unconfirmed* until enough of the counted nodes have joined it. Until then,
-//! the founder promotes no other member and opens no roster.
+//! The voters may change only after a quorum of them remembers the new set. With a roster, that is
+//! the quorum that accepts the change. Without a roster, the leader acts on convergence, so each
+//! member remembers the result of a downing or a departure as soon as the member hears of it.
+//!
+//! A cluster is *unconfirmed* while it lacks such a quorum, which happens in two ways:
+//!
+//! - The cluster replaces an earlier one. An answer is no promise, because a counted node may go on
+//!   to help another founder.
+//! - Most voters of a cluster without a roster have restarted, and may form a cluster of their own.
+//!
+//! An unconfirmed cluster promotes no further member and opens no roster. It ends unless enough
+//! voters join it in time.
 //!
 //! The rules apply to the nodes that can follow a roster, in a single data centre. With a lease
 //! backend, the cluster's lease makes them unnecessary.
@@ -13,12 +22,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::downing::has_vote;
-use super::{Membership, Phase};
+use super::{FormationRule, Membership, Phase};
 use crate::address::{Address, UniqueAddress};
 use crate::membership::explain::{describe_uncounted, list};
+use crate::membership::leader;
 use crate::membership::member::{Member, MemberStatus};
 use crate::membership::pdu::MembershipPdu;
-use crate::membership::voters::{MAX_VOTER_SETS, VoterReports, VoterSet};
+use crate::membership::voters::{MAX_VOTER_SETS, MAX_VOTERS, VoterReports, VoterSet};
 
 /// The voter sets that this node knows of.
 #[derive(Debug, Default)]
@@ -27,12 +37,14 @@ pub(super) struct Votes {
     earlier: Vec<VoterSet>,
     /// The sets of the current membership.
     current: Vec<VoterSet>,
+    /// The full members, as of the latest state in which any of them was staying.
+    full_members: Option<VoterSet>,
     /// The possible voters of the roster, if this node follows one.
     roster: Vec<VoterSet>,
     /// The union of `earlier` and `current`.
     remembered: Arc<[VoterSet]>,
     pub(super) reports: VoterReports,
-    /// When this node formed its cluster, while the cluster is unconfirmed.
+    /// Since when this node has been waiting for a quorum of each set in `earlier`.
     unconfirmed_since: Option<Instant>,
 }
 
@@ -58,7 +70,7 @@ impl Membership {
         self.update_votes();
     }
 
-    /// Returns whether this node has formed a cluster that too few counted nodes have joined.
+    /// Returns whether this node's cluster lacks a quorum of the voters that it succeeds.
     #[must_use]
     pub fn is_unconfirmed(&self) -> bool {
         self.votes.unconfirmed_since.is_some()
@@ -74,22 +86,76 @@ impl Membership {
         if (is_up || self.seats.is_some() || is_superseded) && !self.is_unconfirmed() {
             self.votes.earlier.clear();
         }
-        if is_superseded {
+        let role = self.downing.strategy().counted_role();
+        let full_members = voter_set(self.staying_full_members(), role);
+        let is_alive = self.is_member() && self.own_status() != Some(MemberStatus::Down);
+        let newcomers = || {
+            voter_set(self.gossip.members().filter(|member| member.status().is_entering()), None)
+        };
+        if self.has_other_centres() {
             self.votes.current.clear();
+        } else if is_superseded {
+            let is_leaver = self.gossip.member(&self.own).is_some_and(is_full_member);
+            self.votes.current = Vec::from_iter(newcomers().filter(|_| is_leaver));
         } else if !self.votes.roster.is_empty() {
             self.votes.current.clone_from(&self.votes.roster);
-        } else if self.is_member() && self.own_status() != Some(MemberStatus::Down) {
-            let role = self.downing.strategy().counted_role();
-            let counts = |member: &&Member| role.is_none_or(|role| member.profile().has_role(role));
-            let mut voters: Vec<_> = self.staying_full_members().filter(counts).collect();
+        } else if is_alive && self.is_bootstrapping() && !self.votes.earlier.is_empty() {
+            self.votes.current = Vec::from_iter(newcomers());
+        } else if is_alive && self.staying_full_members().next().is_some() {
             // Newcomers that outlive all full members keep remembering them.
-            if !voters.is_empty() {
-                voters.sort_unstable_by(|one, other| one.age_order(other));
-                let voters = voters.iter().map(|member| member.node().address().clone());
-                self.votes.current = Vec::from_iter(VoterSet::new(voters));
-            }
+            let up = self.gossip.members().filter(|member| member.status() == MemberStatus::Up);
+            self.votes.current = full_members.iter().cloned().chain(voter_set(up, role)).collect();
+        }
+        if full_members.is_some() {
+            self.votes.full_members = full_members;
         }
         self.votes.combine();
+    }
+
+    /// Makes a cluster without a roster unconfirmed if it has lost a quorum without a decision.
+    pub(super) fn check_lost_voters(&mut self, now: Instant) {
+        if !self.keeps_votes_in_file() || !self.may_decide() || !self.votes.roster.is_empty() {
+            return;
+        }
+        let is_down = |member: &&Member| member.status() == MemberStatus::Down;
+        let mut downed = self.gossip.members().filter(is_down);
+        if self.is_bootstrapping() {
+            // The founder may be among the downed members.
+            if downed.next().is_some() && self.lacks_quorum(&self.votes.earlier) {
+                self.votes.unconfirmed_since.get_or_insert(now);
+            }
+        } else if downed.any(|member| is_full_member(member) && self.is_terminated(member.node()))
+            && self.lacks_quorum(self.votes.full_members.as_slice())
+            && self.gossip.members().any(has_vote)
+            && !self.has_other_centres()
+        {
+            // The restarted nodes are admitted only after the removal, so the wait begins then.
+            self.votes.unconfirmed_since = Some(now);
+            self.votes.earlier = Vec::from_iter(self.votes.full_members.clone());
+        }
+    }
+
+    /// Tells the members of a cluster that this new member's vote may count elsewhere.
+    pub(super) fn report_voters_to_members(&mut self) {
+        self.votes.reports = VoterReports::default();
+        if self.gossip.member_count() <= MAX_VOTERS && self.lacks_quorum(&self.votes.earlier) {
+            let members = self.gossip.members().map(Member::node).filter(|node| **node != self.own);
+            for member in members.cloned().collect::<Vec<_>>() {
+                self.report_voters(&member);
+            }
+        }
+    }
+
+    /// Returns whether the members that have left together with this node could form a cluster
+    /// without it. They would not know of a newcomer that this node admits now.
+    pub(super) fn may_be_outvoted(&self) -> bool {
+        let has_quorum_without_self = |set: &VoterSet| {
+            let others = set.addresses().iter().filter(|voter| *voter != self.own.address());
+            set.has_quorum_in(&others.cloned().collect())
+        };
+        self.keeps_votes_in_file()
+            && self.has_been_handed_over()
+            && self.votes.full_members.as_ref().is_some_and(has_quorum_without_self)
     }
 
     /// Tells a node that is looking for a cluster in which groups this node counts.
@@ -114,10 +180,7 @@ impl Membership {
 
     /// Marks the cluster that this node has just formed as unconfirmed, if it replaces another.
     pub(super) fn begin_confirmation(&mut self, now: Instant) {
-        // Below the minimum size, the founder is not the only member that can lead.
-        let is_needed = self.formation_basis.is_some()
-            && !self.votes.remembered.is_empty()
-            && !self.is_bootstrapping();
+        let is_needed = self.formation_basis.is_some() && !self.votes.remembered.is_empty();
         self.votes.unconfirmed_since = is_needed.then_some(now);
         if !is_needed {
             self.votes.earlier.clear();
@@ -125,12 +188,20 @@ impl Membership {
         }
     }
 
-    /// Confirms the cluster that this node leads, or ends the cluster if it must never run work.
-    /// Returns whether the cluster continues.
+    /// Returns whether this node must prevent convergence. Below the minimum size, any member can
+    /// lead, and would otherwise promote the members of an unconfirmed cluster.
+    pub(super) fn blocks_convergence(&self) -> bool {
+        self.is_unconfirmed() && self.is_bootstrapping()
+    }
+
+    /// Confirms this node's cluster, or ends the cluster if it must never run work. Returns whether
+    /// the cluster continues.
     pub(super) fn confirm_or_dissolve(&mut self, now: Instant) -> bool {
         let reason = if let Some(since) = self.votes.unconfirmed_since {
-            if self.perspective().is_converged() && self.have_counted_nodes_joined() {
+            self.votes.reports.insert(&self.own, self.votes.earlier.clone());
+            if self.counted_in(&self.informed_members()).is_some() {
                 self.votes.unconfirmed_since = None;
+                self.gossip.mark_seen(&self.own, self.seen_mark());
                 self.is_changed = true;
                 return true;
             }
@@ -138,7 +209,7 @@ impl Membership {
             if !is_leaving && now.saturating_duration_since(since) < CONFIRMATION_TIMEOUT {
                 return true;
             }
-            "too few of the nodes that it counted have joined its new cluster"
+            "too few of the earlier voters have joined its cluster"
         } else if self.has_lost_all_voters() {
             "all full members are down, and their cluster may continue elsewhere"
         } else {
@@ -177,6 +248,10 @@ impl Membership {
         self.profile.supports_failover() && !self.downing.has_lease()
     }
 
+    fn keeps_votes_in_file(&self) -> bool {
+        self.remembers_voters() && self.joiner.rule == FormationRule::MembersFile
+    }
+
     /// Returns the members that have been `Up` and are not `Exiting`, including `Down` members.
     fn staying_full_members(&self) -> impl Iterator<Item = &Member> {
         self.gossip.members().filter(|member| {
@@ -190,20 +265,35 @@ impl Membership {
             && self.gossip.members().any(|member| member.up_number().is_some())
     }
 
-    /// Returns whether only newcomers remain, to which the full members have not handed over.
+    /// Returns whether this node leads only newcomers, to which nobody has handed the cluster.
     fn has_lost_all_voters(&self) -> bool {
-        !self.votes.remembered.is_empty()
+        leader::leader(&self.perspective()) == Some(&self.own)
+            && !self.votes.remembered.is_empty()
             && !self.is_bootstrapping()
             && self.gossip.member(&self.own).is_some_and(|own| own.up_number().is_none())
             && !self.gossip.members().any(has_vote)
     }
 
-    fn have_counted_nodes_joined(&self) -> bool {
-        let has_joined = |node: &&Address| {
-            self.gossip.members_at(node).any(|member| !member.status().is_ending())
+    /// Returns whether the members that are not `Down` lack a quorum of any of the sets.
+    fn lacks_quorum(&self, sets: &[VoterSet]) -> bool {
+        let alive = self.gossip.members().filter(|member| member.status() != MemberStatus::Down);
+        let alive = alive.map(|member| member.node().address().clone()).collect();
+        sets.iter().any(|set| !set.has_quorum_in(&alive))
+    }
+
+    /// Returns the members that have seen the state, and so remember this cluster's voters.
+    ///
+    /// A member that has restarted since its report is left out, because it may have voted in
+    /// another cluster meanwhile.
+    fn informed_members(&self) -> BTreeSet<Address> {
+        let is_informed = |member: &&Member| {
+            let node = member.node();
+            !member.status().is_ending()
+                && (*node == self.own || self.gossip.has_seen(node))
+                && !self.votes.reports.is_outdated(node)
         };
-        let group = self.formation_basis.iter().flat_map(|basis| &basis.group);
-        self.counted_in(&group.filter(has_joined).cloned().collect()).is_some()
+        let informed = self.gossip.members().filter(is_informed);
+        informed.map(|member| member.node().address().clone()).collect()
     }
 }
 
@@ -227,5 +317,21 @@ impl Votes {
     }
 }
 
-/// How long a founder waits for the counted nodes. Exceeds the longest backoff of a rejoining node.
+/// Returns the set of those members that have `role`, if a role is given.
+fn voter_set<'a>(
+    members: impl Iterator<Item = &'a Member>,
+    role: Option<&str>,
+) -> Option<VoterSet> {
+    let counts = |member: &&Member| role.is_none_or(|role| member.profile().has_role(role));
+    let mut voters: Vec<_> = members.filter(counts).collect();
+    voters.sort_unstable_by(|one, other| one.age_order(other));
+    VoterSet::new(voters.iter().map(|member| member.node().address().clone()))
+}
+
+fn is_full_member(member: &Member) -> bool {
+    member.up_number().is_some()
+}
+
+/// How long an unconfirmed cluster waits for voters. Exceeds the longest backoff of a rejoining
+/// node.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(20);

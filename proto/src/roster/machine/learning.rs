@@ -23,7 +23,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::voting::Vote;
+use super::voting::{Record, Vote};
 use super::{Departure, Failover};
 use crate::address::UniqueAddress;
 use crate::roster::interface::{End, Output};
@@ -166,6 +166,7 @@ impl Failover {
         }
         self.last_change = change;
         self.vote = Vote::default();
+        self.record = Record::Outdated;
         self.needs_review = true;
         if terms.mode == Mode::Closed {
             // An active roster closes with voters only if a member cannot follow it. Gossip may

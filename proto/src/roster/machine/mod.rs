@@ -22,7 +22,7 @@ use self::planning::SurvivalCheck;
 pub use self::relaying::{ANCHOR_TTL, WATCHED_ANCHOR_RELIED_ON};
 use self::relaying::{Anchor, AnchorTiming};
 use self::seat::HeardRelay;
-use self::voting::Vote;
+use self::voting::{Record, Vote};
 use super::holds::Holds;
 use super::interface::{Config, End, Members, Output, Refused, Standing};
 use super::pdu::{Body, Pdu};
@@ -84,6 +84,7 @@ pub struct Failover {
     relay: Option<Relay>,
     round: u64,
     vote: Vote,
+    record: Record,
     /// The members that have been sent a roster or a `Fetch` since the last tick.
     recently_synced: BTreeSet<Uid>,
     next_tick: Option<Instant>,
@@ -136,6 +137,7 @@ impl Failover {
             relay: None,
             round: 0,
             vote: Vote::default(),
+            record: Record::Current,
             recently_synced: BTreeSet::new(),
             next_tick: None,
             needs_review: false,

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use super::voting::Record;
 use super::{Departure, Failover};
 use crate::address::{Uid, UniqueAddress};
 use crate::roster::pdu::{Body, Echo, Grant, MAX_VOUCHED_RELAYS, Pulse};
@@ -82,7 +83,9 @@ impl Failover {
             clock: u64::try_from(clock).unwrap_or(u64::MAX),
             confirms: !self.vote.acceptor.has_accepted(),
             needs_lease: self.lease_until < now + roster.terms().lease / 2,
-            is_ready: self.is_settled && margin_until.is_none_or(|until| until <= now),
+            is_ready: self.is_settled
+                && self.record == Record::Current
+                && margin_until.is_none_or(|until| until <= now),
             is_resigning: self.departure == Some(Departure::Resigning),
             token: self.token,
             hears: vouched.map(|(uid, _)| *uid).take(MAX_VOUCHED_RELAYS).collect(),

@@ -6,6 +6,13 @@
 //! A node downs itself when it learns of its eviction, or when so many voters are gone that no
 //! quorum is possible.
 //!
+//! # Records
+//!
+//! A restarted node must know to which voters it may have handed the cluster. A voter therefore
+//! accepts a change only once the driver has recorded the resulting voters, and a roster becomes
+//! active only once every seat has recorded its voters. To the protocol, the wait is a delayed
+//! message: the voter keeps confirming pulses meanwhile.
+//!
 //! # Ties
 //!
 //! Without a lease backend, exactly half of the voters are a quorum if they include the oldest.
@@ -49,8 +56,17 @@ pub(super) struct Vote {
     tie: Tie,
     /// The number of consecutive ticks at which no quorum was possible.
     hopeless_ticks: u32,
-    /// Whether this node has accepted a change since the latest `poll_accepted`.
-    has_newly_accepted: bool,
+    /// The latest request to accept a change, while it waits for the record.
+    unrecorded: Option<(UniqueAddress, Ballot, Change)>,
+}
+
+/// The state of the driver's record of the [possible rosters](Failover::possible_rosters).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Record {
+    Current,
+    Outdated,
+    /// The driver has been told to update the record.
+    Requested,
 }
 
 /// The state of the external lease that decides between two halves.
@@ -84,15 +100,45 @@ impl Failover {
         !matches!(self.vote.tie, Tie::Lost) && roster.is_half(&relay.responsive_voters(roster))
     }
 
-    /// Returns the roster that results if the change that this node has accepted is decided.
+    /// Returns the current roster, and the rosters that may follow with this node's vote.
     #[must_use]
-    pub fn accepted_roster(&self) -> Option<Roster> {
-        Some(self.roster.as_ref()?.apply(self.vote.acceptor.accepted()?))
+    pub fn possible_rosters(&self) -> Vec<Roster> {
+        let Some(roster) = self.roster.as_deref() else { return Vec::new() };
+        let unrecorded = self.vote.unrecorded.as_ref().map(|(_, _, change)| change);
+        let changes = self.vote.acceptor.accepted().into_iter().chain(unrecorded);
+        std::iter::once(roster.clone()).chain(changes.map(|change| roster.apply(change))).collect()
     }
 
-    /// Returns `true` once after this node has accepted a change that is still undecided.
-    pub fn poll_accepted(&mut self) -> bool {
-        std::mem::take(&mut self.vote.has_newly_accepted)
+    /// Returns `true` once after the possible rosters have changed. The driver must then record
+    /// their voters, and call [`handle_recorded`](Self::handle_recorded).
+    pub fn poll_record(&mut self) -> bool {
+        let is_outdated = self.record == Record::Outdated;
+        if is_outdated {
+            self.record = Record::Requested;
+        }
+        is_outdated
+    }
+
+    /// Returns whether the driver has yet to report the record that it was told to update.
+    #[must_use]
+    pub fn awaits_record(&self) -> bool {
+        self.record == Record::Requested
+    }
+
+    /// Casts the vote that has waited for the record. Has no effect if the possible rosters have
+    /// changed since [`poll_record`](Self::poll_record).
+    pub fn handle_recorded(&mut self, now: Instant) {
+        if !self.awaits_record() {
+            return;
+        }
+        self.record = Record::Current;
+        if let Some((proposer, ballot, change)) = self.vote.unrecorded.take() {
+            if self.vote.acceptor.accept(ballot, change) {
+                self.send(&proposer, Body::Accepted(ballot));
+            }
+        } else if self.roster.iter().any(|roster| roster.terms().mode == Mode::Shadow) {
+            self.report_status(now);
+        }
     }
 
     /// Proposes a change if this node is a relay, a change is needed, and it is this relay's turn.
@@ -214,9 +260,10 @@ impl Failover {
             }
             Body::Accept(ballot, change) if is_proposer => {
                 self.yield_to(now, ballot, self.pace(now, roster).max(change.terms.lease));
-                if self.vote.acceptor.accept(ballot, change) {
-                    self.vote.has_newly_accepted = true;
-                    self.send(from, Body::Accepted(ballot));
+                let is_latest = self.vote.unrecorded.iter().all(|(_, other, _)| *other <= ballot);
+                if is_latest && self.vote.acceptor.may_accept(ballot) {
+                    self.vote.unrecorded = Some((from.clone(), ballot, change));
+                    self.record = Record::Outdated;
                 }
             }
             Body::Promise { ballot, accepted } if is_voter => {

@@ -116,6 +116,8 @@ fn corrupted_messages_from_a_seat_cause_no_panic() {
             pdu.roster = roster.id();
             pdu.epoch = roster.epoch().saturating_add(world.rng.u64(..2));
             machine.handle_pdu(now, &address(0), pdu).unwrap();
+            machine.poll_record();
+            machine.handle_recorded(now);
             machine.advance(now, &|_| true);
         }
     }

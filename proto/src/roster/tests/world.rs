@@ -243,6 +243,10 @@ impl World {
             machine.handle_members(now, members);
         }
         machine.advance(now, &|_| true);
+        while machine.poll_record() {
+            machine.handle_recorded(now);
+            machine.advance(now, &|_| true);
+        }
         while let Some(output) = self.nodes[node].machine.poll_output() {
             if self.nodes[node].crashed.is_none() {
                 self.carry_out(node, output);

@@ -1,6 +1,9 @@
 //! The state that the links and the services share with the failover driver.
 
+use std::sync::Arc;
+
 use crate::deterministic::watch;
+use crate::membership::voters::VoterSet;
 use crate::node::cluster::inbox::GossipInbox;
 use crate::roster::Config;
 use crate::settings::Settings;
@@ -11,6 +14,7 @@ pub(crate) struct FailoverHandle {
     pub(crate) config: Config,
     pub(crate) inbox: GossipInbox,
     demand: watch::Sender<Demand>,
+    pub(super) recorded: watch::Sender<Recorded>,
 }
 
 /// What the services of this node need from the roster.
@@ -21,12 +25,30 @@ pub(super) struct Demand {
     pub(super) token: u64,
 }
 
+/// The latest voter sets that the members file holds, or `None` if the node has no such file.
+pub(super) type Recorded = Option<Arc<[VoterSet]>>;
+
 impl FailoverHandle {
     pub(crate) fn new(config: Config) -> Self {
         // The limits for gossip are not used, because small limits would cost this node its lease.
         let mut limits = Settings::default().cluster;
         limits.max_pdus = MAX_QUEUED_PDUS;
-        Self { config, inbox: GossipInbox::new(limits), demand: watch::Sender::default() }
+        Self {
+            config,
+            inbox: GossipInbox::new(limits),
+            demand: watch::Sender::default(),
+            recorded: watch::Sender::default(),
+        }
+    }
+
+    /// Reports that the members file holds the voter sets of a view. From the first call on, this
+    /// node votes only while the file holds its latest sets.
+    pub(crate) fn set_recorded(&self, voters: Arc<[VoterSet]>) {
+        self.recorded.send_if_modified(|recorded| {
+            let is_same = recorded.as_ref().is_some_and(|known| Arc::ptr_eq(known, &voters));
+            *recorded = Some(voters);
+            !is_same
+        });
     }
 
     /// Asks for a roster, because this node runs singletons or entities.

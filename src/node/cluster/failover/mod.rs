@@ -42,8 +42,8 @@ use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
 
-use self::handle::Demand;
 pub(crate) use self::handle::FailoverHandle;
+use self::handle::{Demand, Recorded};
 use self::members::MemberFeed;
 pub(crate) use self::position::Position;
 use self::requests::Outcome;
@@ -61,7 +61,7 @@ use crate::node::clock::{now, sleep_until};
 use crate::node::core::Core;
 use crate::node::observers::{Counters, log_error};
 use crate::roster::pdu::Pdu;
-use crate::roster::{Cause, Config, End, Failover, Mode, Output, Seat, Standing};
+use crate::roster::{Cause, Config, End, Failover, Mode, Output, Roster, Seat, Standing};
 
 /// Drives the failover state machine of the node's current incarnation.
 pub(crate) struct FailoverDriver {
@@ -71,6 +71,7 @@ pub(crate) struct FailoverDriver {
     handle: Arc<FailoverHandle>,
     succession: Arc<SuccessionHandle>,
     demand: watch::Receiver<Demand>,
+    recorded: watch::Receiver<Recorded>,
     members: MemberFeed,
     /// Whether any node needs a roster. Until then, the driver does no work.
     is_engaged: bool,
@@ -131,6 +132,7 @@ impl FailoverDriver {
             standing: machine.standing(now()),
             machine,
             demand: handle.subscribe(),
+            recorded: handle.recorded.subscribe(),
             handle,
             succession,
             members: MemberFeed::new(view),
@@ -159,7 +161,7 @@ impl FailoverDriver {
         loop {
             let has_messages = self.step(membership);
             let standing = self.machine.standing(now());
-            let has_news = self.machine.poll_accepted()
+            let has_news = self.machine.poll_record()
                 || !self.evicted.is_empty()
                 || self.ended.is_some()
                 || self.anchor_request.is_some();
@@ -175,6 +177,7 @@ impl FailoverDriver {
             tokio::select! { biased;
                 () = self.handle.inbox.arrived() => self.is_engaged = true,
                 Ok(()) = self.demand.changed() => {}
+                Ok(()) = self.recorded.changed(), if self.machine.awaits_record() => {}
                 Some(Ok(outcome)) = self.requests.join_next() => self.handle_outcome(outcome),
                 () = sleep_until(self.machine.poll_timeout(now())) => {}
             }
@@ -287,12 +290,20 @@ impl FailoverDriver {
         }
     }
 
-    /// Returns the voters of the roster, and of the next epoch if this node has voted for one.
+    /// Returns the voters of the roster, and of the next epochs that this node votes for.
     fn possible_voters(&self) -> Vec<VoterSet> {
-        let accepted = self.machine.accepted_roster();
-        let rosters = self.machine.roster().map(Arc::as_ref).into_iter().chain(&accepted);
         let address = |seat: &Seat| seat.node.address().clone();
-        rosters.filter_map(|roster| VoterSet::new(roster.voters().iter().map(address))).collect()
+        let voters = |roster: &Roster| VoterSet::new(roster.voters().iter().map(address));
+        self.machine.possible_rosters().iter().filter_map(voters).collect()
+    }
+
+    /// Returns whether this node would remember its current voter sets after a crash, as far as it
+    /// remembers anything.
+    fn is_recorded(&mut self, membership: &Membership) -> bool {
+        let sets = membership.voter_sets();
+        // Equal contents prove nothing, because a write of other sets may be in progress.
+        let recorded = self.recorded.borrow_and_update();
+        sets.is_empty() || recorded.as_ref().is_none_or(|recorded| Arc::ptr_eq(recorded, sets))
     }
 
     /// Feeds the state machine, and carries out its outputs. Returns whether messages remain in the
@@ -315,6 +326,9 @@ impl FailoverDriver {
             _ => {}
         }
         self.machine.handle_token(now(), token);
+        if self.machine.awaits_record() && self.is_recorded(membership) {
+            self.machine.handle_recorded(now());
+        }
         let has_messages = self.read_inbox(membership);
         self.members.feed(&mut self.machine, membership);
         self.machine.advance(now(), &|side| membership.would_keep(now(), side));

@@ -9,9 +9,9 @@ use redb::{DatabaseError, ReadTransaction};
 
 use super::copy::{next_batch, write_batch};
 use crate::deterministic::HashMap;
-use crate::files::private_options;
+use crate::files::{fsync_parent, private_options};
 use crate::store::StoreError;
-use crate::store::redb::file::io::disk::{Disk, fsync_parent, with_suffix};
+use crate::store::redb::file::io::disk::{Disk, with_suffix};
 use crate::store::redb::file::recovery::State;
 use crate::store::redb::schema::RedbBackend;
 

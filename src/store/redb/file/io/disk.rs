@@ -22,7 +22,7 @@ use redb::backends::FileBackend;
 use redb::{DatabaseError, StorageBackend};
 
 use super::mount::Mount;
-use crate::files::{copy_ownership, private_options};
+use crate::files::{copy_ownership, fsync_parent, private_options};
 
 /// The location of a store's file, and the file system operations on the location.
 pub(crate) trait Disk: fmt::Debug + Send + Sync {
@@ -141,13 +141,6 @@ pub(super) fn lock_file(file: File, path: &Path) -> Result<Box<dyn StorageBacken
     } else {
         Err(DatabaseError::DatabaseAlreadyOpen)
     }
-}
-
-/// Fsyncs the parent directory, so that the file's name survives a machine crash.
-pub(crate) fn fsync_parent(path: &Path) -> io::Result<()> {
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    // Only Unix can open a directory like a file.
-    if cfg!(unix) { File::open(parent.unwrap_or(Path::new(".")))?.sync_all() } else { Ok(()) }
 }
 
 /// Returns whether both metadata values describe the same file. Always true on platforms other than
