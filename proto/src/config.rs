@@ -210,7 +210,22 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
         return Some(Duration::MAX);
     }
     // humantime reads `5M` as five months, where the writer probably means minutes.
-    humantime::parse_duration(text).ok().filter(|_| !text.contains('M'))
+    if text.contains('M') {
+        return None;
+    }
+    // humantime can panic when its sum overflows, so it gets one term at a time.
+    let mut sum = Duration::ZERO;
+    let mut rest = text;
+    loop {
+        let after_number = rest.trim_start_matches(|letter: char| !letter.is_alphabetic());
+        let after_unit = after_number.trim_start_matches(|letter: char| !letter.is_ascii_digit());
+        let term = rest.strip_suffix(after_unit)?;
+        sum = sum.checked_add(humantime::parse_duration(term).ok()?)?;
+        if after_unit.is_empty() {
+            return Some(sum);
+        }
+        rest = after_unit;
+    }
 }
 
 /// Parses a size. `16M`, `16MB` and `16MiB` are equivalent.
@@ -459,6 +474,8 @@ mod tests {
             ("5 s 3", None),
             ("-5s", None),
             ("99999999999999999999d", None),
+            ("18446744073709551615s 1000ms", None),
+            ("18446744073709551615s500ms500ms", None),
         ] {
             assert_eq!(parse_duration(text), expected, "{text}");
         }
