@@ -99,11 +99,13 @@ use super::CodecEntry;
 ///
 /// The check has these limits:
 ///
-/// - Records with the same field names count as one type if they differ only in a feature, such as
-///   a tag, that has more than 32 values.
+/// - A field that a struct only reads or only writes, such as one with `skip_serializing`, can hide
+///   the rename of a field with that name in another struct that writes the same names.
+/// - An unknown field counts as renamed if more than 32 other records are written with a field of
+///   that name which they lacked, even if that field is computed or has an alias.
 /// - A value that the type reads but cannot write, such as a variant with `skip_serializing`, is
-///   refused if the type skips a field that `ignore` does not list. Inside a tagged enum or
-///   `flatten`, such a field goes unnoticed.
+///   refused if it has an unknown field. In a tagged enum or under `flatten`, the entries of a map
+///   that takes values of any type then look unknown, unless `ignore` lists the map.
 /// - A field with both `skip_deserializing` and `skip_serializing_if` looks unknown when it is
 ///   written. The turn that would store it fails, unless `ignore` lists the field.
 /// - A variant is recognized by its name, so a catch-all variant whose name starts with a digit, or

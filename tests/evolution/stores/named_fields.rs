@@ -1,7 +1,7 @@
 //! Which fields count as unknown or missing in JSON, MessagePack and CBOR.
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use fastrand::Rng;
 use serde::de::DeserializeOwned;
@@ -430,6 +430,217 @@ fn value_that_cannot_be_written_again_is_refused_if_it_has_an_unknown_field() {
     assert_accepted::<Command>(&[], &json!({ "Pay": { "cents": 5 } }));
     assert_refused::<Command>("`sum`", &json!({ "Pay": { "sum": 5 } }));
     assert_accepted::<Command>(&["sum"], &json!({ "Pay": { "sum": 5 } }));
+}
+
+/// A `Deposit` has an alias that a `Withdrawal` lacks, and their fields have the same names.
+#[derive(Serialize, Deserialize)]
+struct Deposit {
+    #[serde(alias = "sum")]
+    cents: f64,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Withdrawal {
+    #[serde(default)]
+    cents: f64,
+}
+
+#[test]
+fn renamed_field_is_found_among_any_number_of_variants() {
+    macro_rules! postings {
+        ($($name:ident)*) => {
+            #[derive(Serialize, Deserialize)]
+            #[serde(tag = "type")]
+            enum Posting {
+                $($name(Deposit),)*
+                Withdrawal(Withdrawal),
+            }
+            const NAMES: &[&str] = &[$(stringify!($name)),*];
+        };
+    }
+    postings!(A B C D E F G H I J K L M N O P Q R S T U V W X Y Z Aa Ab Ac Ad Ae Af Ag Ah);
+
+    let posting = |tag: &&str| json!({ "type": tag, "sum": 5 });
+    let mut list = Vec::from_iter(NAMES.iter().map(posting));
+    assert_accepted::<Vec<Posting>>(&[], &json!(list));
+    list.insert(20, posting(&"Withdrawal"));
+    assert_refused::<Vec<Posting>>("`sum`", &json!(list));
+    assert_accepted::<Vec<Posting>>(&["sum"], &json!(list));
+}
+
+#[test]
+fn renamed_field_is_found_wherever_a_similar_type_has_an_alias() {
+    #[derive(Serialize, Deserialize)]
+    struct Ledger {
+        deposits: HashMap<String, Deposit>,
+        last: Withdrawal,
+    }
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    enum Posting {
+        #[serde(rename = "bank/deposit")]
+        Deposit(Deposit),
+        #[serde(rename = "bank/withdrawal")]
+        Withdrawal(Withdrawal),
+    }
+
+    let old = json!({ "sum": 5 });
+    let deposits = Map::from_iter((0..50).map(|id| (format!("d{id}"), old.clone())));
+    assert_accepted::<Ledger>(&[], &json!({ "deposits": deposits, "last": { "cents": 5 } }));
+    assert_refused::<Ledger>("`last.sum`", &json!({ "deposits": deposits, "last": old }));
+
+    let mut list = vec![json!({ "type": "bank/deposit", "sum": 5 }); 5];
+    list.push(json!({ "type": "bank/withdrawal", "sum": 5 }));
+    assert_refused::<Vec<Posting>>("`sum`", &json!(list));
+
+    assert_refused::<(Deposit, Deposit, Deposit, Withdrawal)>("`sum`", &json!(vec![old; 4]));
+}
+
+#[test]
+fn renamed_field_is_found_behind_empty_fields_of_the_same_name() {
+    #[derive(Serialize, Deserialize)]
+    struct Sparse {
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        tags: Vec<u8>,
+        labels: Option<Vec<u8>>,
+    }
+    #[derive(Serialize, Deserialize)]
+    struct Renamed {
+        labels: Option<Vec<u8>>,
+    }
+
+    let empty = json!({ "tags": [] });
+    let records = json!([[empty, empty, empty], { "tags": [1] }]);
+    assert_refused::<(Vec<Sparse>, Renamed)>("`tags`", &records);
+}
+
+#[test]
+fn moved_field_is_found_in_any_record() {
+    #[derive(Serialize, Deserialize)]
+    struct Order {
+        deposits: Vec<Deposit>,
+        refund: Option<Withdrawal>,
+    }
+
+    let check = |count, refund: Value, ignored| {
+        let deposits = vec![json!({ "sum": 0.5 }); count];
+        let order = json!({ "cents": 7, "deposits": deposits, "refund": refund });
+        check::<Order>(Usage::Stored, ignored, &order)
+    };
+    assert_eq!(check(5, Value::Null, &[]), Ok(()));
+    for count in [1, 100] {
+        let error = check(count, json!({}), &[]).unwrap_err();
+        assert!(error.contains(r#"ignore("cents")"#), "{error}");
+        assert_eq!(check(count, json!({}), &["cents"]), Ok(()));
+    }
+}
+
+#[test]
+fn renamed_field_is_found_under_aliases_in_any_order() {
+    #[derive(Serialize, Deserialize)]
+    struct Total {
+        sum: f64,
+    }
+    #[derive(Serialize, Deserialize)]
+    struct Statement {
+        #[serde(default)]
+        notes: Vec<String>,
+        #[serde(alias = "b")]
+        totals: Vec<Total>,
+        #[serde(alias = "a")]
+        withdrawals: Vec<Withdrawal>,
+    }
+    #[derive(Serialize, Deserialize)]
+    struct Year {
+        #[serde(alias = "y")]
+        total: Total,
+        #[serde(alias = "x")]
+        statement: Statement,
+    }
+
+    for (sum, count) in [(json!(0.5), 1), (json!(5), 1), (json!(5), 2_000)] {
+        let list = |name: &str| vec![json!({ name: sum }); count];
+        let statement = |name| json!({ "a": list(name), "b": list("sum") });
+        let year = |name| json!({ "x": statement(name), "y": { "sum": sum } });
+        assert_accepted::<Year>(&[], &year("cents"));
+        assert_refused::<Statement>("`a.sum`", &statement("sum"));
+        assert_refused::<Year>("`x.a.sum`", &year("sum"));
+        assert_accepted::<Year>(&["x.a.sum"], &year("sum"));
+    }
+}
+
+#[test]
+fn renamed_field_is_found_in_a_collection_that_changes_its_order() {
+    #[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+    enum Posting {
+        Deposit { sum: u8 },
+        Withdrawal { cents: Option<u8> },
+    }
+
+    let deposit = json!({ "Deposit": { "sum": 1 } });
+    let withdrawal = |name: &str| json!({ "Withdrawal": { name: 5 } });
+    assert_accepted::<BTreeSet<Posting>>(&[], &json!([withdrawal("cents"), deposit]));
+    assert_refused::<BTreeSet<Posting>>("sum`", &json!([withdrawal("sum"), deposit]));
+
+    let json = format!(r#"{{ "\u00fc": {}, "\u00e4": {deposit} }}"#, withdrawal("sum"));
+    for usage in [Usage::Stored, Usage::State] {
+        let result = check_bytes::<BTreeMap<String, Posting>, Json>(usage, &[], json.as_bytes());
+        assert!(result.unwrap_err().contains("sum`"));
+    }
+}
+
+#[test]
+fn renamed_field_is_found_in_a_set_whose_elements_start_alike() {
+    #[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+    struct Grant {
+        user: String,
+        role: Option<Role>,
+    }
+    #[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    enum Role {
+        Admin { until: u8 },
+        Guest { expiry: Option<u8> },
+    }
+
+    let grant = |role: &Value| json!({ "user": "ada", "role": role });
+    for other in [json!({ "type": "Admin", "until": 1 }), Value::Null] {
+        let guest = |name: &str| json!({ "type": "Guest", name: 5 });
+        let grants = |name| json!([grant(&guest(name)), grant(&other)]);
+        assert_accepted::<BTreeSet<Grant>>(&[], &grants("expiry"));
+        assert_refused::<BTreeSet<Grant>>("`role.until`", &grants("until"));
+        let pairs = json!([[1, guest("until")], [1, other]]);
+        assert_refused::<BTreeSet<(u8, Option<Role>)>>("`until`", &pairs);
+    }
+}
+
+#[test]
+fn tagged_value_that_cannot_be_written_again_is_refused_if_it_has_an_unknown_field() {
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    enum Command {
+        #[serde(skip_serializing)]
+        Pay(#[expect(dead_code, reason = "the variant is only decoded")] Payment),
+    }
+    #[derive(Serialize, Deserialize)]
+    struct Payment {
+        #[serde(flatten)]
+        amount: Withdrawal,
+        details: Option<Value>,
+        #[serde(default)]
+        parts: HashMap<String, Withdrawal>,
+    }
+
+    let pay = |fields| merge(json!({ "type": "Pay" }), fields);
+    let parts = Map::from_iter((0..1_000).map(|id| (format!("p{id}"), json!({ "cents": id }))));
+    let details = json!({ "any": [{ "thing": 1 }] });
+    let known = pay(json!({ "cents": 5, "details": details, "parts": parts, "new": null }));
+    assert_accepted::<Command>(&[], &known);
+    assert_refused::<Command>("`sum`", &pay(json!({ "sum": 5 })));
+    assert_accepted::<Command>(&["sum"], &pay(json!({ "sum": 5 })));
+    let nested = pay(json!({ "parts": { "secret": { "sum": 5 } } }));
+    assert_refused::<Command>("`parts.sum`", &nested);
+    assert_accepted::<Command>(&["parts.sum"], &nested);
 }
 
 #[test]

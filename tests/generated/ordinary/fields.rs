@@ -35,14 +35,38 @@ enum Plan {
     },
 }
 
+#[derive(Serialize, Deserialize)]
+struct Log {
+    #[serde(default)]
+    notes: Vec<String>,
+    #[serde(alias = "entries")]
+    visits: Vec<Visit>,
+    #[serde(alias = "latest")]
+    by_member: HashMap<Uuid, Visit>,
+    sign_out: Option<SignOut>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Visit {
+    member: Uuid,
+    #[serde(alias = "at")]
+    time: Option<DateTime<Utc>>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct SignOut {
+    member: Uuid,
+    time: Option<DateTime<Utc>>,
+}
+
 tellwire::remote_messages! {
     table TABLE, codec = Json;
     "ordinary.v1.Account" => Account { evolve },
+    "ordinary.v1.Log" => Log { evolve },
 }
 
 #[test]
 fn other_spellings_of_ordinary_values_pass_but_an_unknown_field_does_not() {
-    let id = |number: u128| Uuid::from_u128(number << 64 | 0xabcdef).to_string().to_uppercase();
     let limits: Value = (0..500).map(|number| (id(number), json!({ "calls": 1 }))).collect();
     let mut plan = json!({
         "type": "Paid",
@@ -58,13 +82,35 @@ fn other_spellings_of_ordinary_values_pass_but_an_unknown_field_does_not() {
     let passes = |plan: &Value| {
         let json = format!(r#"{{ "plan": {plan}, "large": {} }}"#, u128::MAX);
         registry.decode::<Account>("json:ordinary.v1.Account", json.as_bytes()).unwrap();
-        [Usage::State, Usage::Stored].map(|usage| {
-            let local = LocalTypes::registered(&registry);
-            let conversion = local.plan("json:ordinary.v1.Account", usage).unwrap();
-            conversion.is_none_or(|conversion| conversion.apply(json.as_bytes()).is_ok())
-        })
+        check("json:ordinary.v1.Account", &json)
     };
     assert_eq!(passes(&plan), [true; 2]);
     plan["remark"] = json!("renamed");
     assert_eq!(passes(&plan), [false; 2]);
+}
+
+#[test]
+fn aliases_in_large_collections_pass_but_hide_no_renamed_field() {
+    let visit = |number| json!({ "member": id(number), "at": "2026-01-01T09:00:00+02:00" });
+    let entries: Value = (0..500).map(visit).collect();
+    let latest: Value = (0..200).map(|number| (id(number), visit(number))).collect();
+    let mut log = json!({ "entries": entries, "latest": latest, "sign_out": null });
+    assert_eq!(check("json:ordinary.v1.Log", &log.to_string()), [true; 2]);
+    log["sign_out"] = visit(1);
+    assert_eq!(check("json:ordinary.v1.Log", &log.to_string()), [false; 2]);
+    let log = json!({ "by_member": latest, "visits": [], "sign_out": visit(1) });
+    assert_eq!(check("json:ordinary.v1.Log", &log.to_string()), [false; 2]);
+}
+
+/// Returns whether a value passes as a state, and as another stored value.
+fn check(format: &str, json: &str) -> [bool; 2] {
+    let registry = CodecRegistry::from_tables(&[TABLE]).unwrap();
+    [Usage::State, Usage::Stored].map(|usage| {
+        let conversion = LocalTypes::registered(&registry).plan(format, usage).unwrap();
+        conversion.is_none_or(|conversion| conversion.apply(json.as_bytes()).is_ok())
+    })
+}
+
+fn id(number: u128) -> String {
+    Uuid::from_u128(number << 64 | 0xabcdef).to_string().to_uppercase()
 }

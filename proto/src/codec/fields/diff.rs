@@ -3,10 +3,11 @@
 //! A difference is only a suspicion. An alias, for example, looks like a dropped and an added
 //! field.
 
-use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 
+use super::aliases::Aliases;
+use super::order::{self, Pairing};
 use super::syntax::{Entry, Kind, Value};
 
 /// The reason why an inspection ends early.
@@ -20,10 +21,12 @@ pub(super) enum Stop {
 /// A struct or a map of the input.
 pub(super) struct Record<'a> {
     pub(super) value: Value<'a>,
-    /// The entries of the corresponding record in the output.
+    /// The entries of the corresponding record in the output, or its own if there is no output.
     pub(super) written: Vec<Entry<'a>>,
     /// The entries that only the output has.
     pub(super) added: Vec<Entry<'a>>,
+    /// The entries that only the input has.
+    dropped: Vec<Entry<'a>>,
     /// The added entries by their encoded values.
     pub(super) added_by_value: BTreeMap<&'a [u8], Entry<'a>>,
     /// The entries that only the input has, by their encoded values.
@@ -43,6 +46,8 @@ pub(super) struct Place<'a> {
     pub(super) entry: Entry<'a>,
     /// Whether the output has an entry with the same name.
     pub(super) is_written: bool,
+    /// Whether only a probe can tell which of several added entries has the entry's content.
+    pub(super) is_ambiguous: bool,
     /// See [`Record::may_be_field`].
     pub(super) may_be_field: bool,
     /// A hash of the names of the entry and of its ancestors.
@@ -53,7 +58,9 @@ pub(super) struct Place<'a> {
 
 pub(super) trait Visitor<'a> {
     /// Visits a record, before the entries of the record.
-    fn record(&mut self, record: &Record<'a>, ancestors: &[Place<'a>]) -> Result<(), Stop>;
+    fn record(&mut self, _record: &Record<'a>, _ancestors: &[Place<'a>]) -> Result<(), Stop> {
+        Ok(())
+    }
 
     /// Visits an entry that is not null, and that the output lacks. Returns whether to visit the
     /// content of the entry too.
@@ -67,20 +74,27 @@ pub(super) trait Visitor<'a> {
     /// Visits a text of the input that may name a variant, if the output has another text.
     fn changed(
         &mut self,
-        read: Value<'a>,
-        written: Value<'a>,
-        ancestors: &[Place<'a>],
-    ) -> Result<(), Stop>;
+        _read: Value<'a>,
+        _written: Value<'a>,
+        _ancestors: &[Place<'a>],
+    ) -> Result<(), Stop> {
+        Ok(())
+    }
 }
 
-/// Visits the records in which the input `read` and the output `written` differ.
+/// Visits the records in which the input `read` and the output `written` differ. Without an output,
+/// every entry counts as dropped.
 pub(super) fn compare<'a>(
     read: Value<'a>,
-    written: Value<'a>,
+    written: Option<Value<'a>>,
+    aliases: &Aliases,
+    pairing: Pairing,
     visitor: &mut dyn Visitor<'a>,
 ) -> Result<(), Stop> {
-    let budget = scan_budget(read.bytes.len() + written.bytes.len());
-    Walk { visitor, ancestors: Vec::new(), budget }.value(read, Some(written), 0)
+    let budget = scan_budget(read.bytes.len() + written.map_or(0, |written| written.bytes.len()));
+    let has_output = written.is_some();
+    let mut walk = Walk { visitor, aliases, pairing, has_output, ancestors: Vec::new(), budget };
+    walk.value(read, written, 0)
 }
 
 /// Returns how many bytes a walk over documents of this total length may scan.
@@ -105,6 +119,9 @@ pub(super) fn hash(value: impl Hash) -> u64 {
 
 struct Walk<'v, 'a> {
     visitor: &'v mut dyn Visitor<'a>,
+    aliases: &'v Aliases,
+    pairing: Pairing,
+    has_output: bool,
     ancestors: Vec<Place<'a>>,
     /// The number of bytes that may still be scanned.
     budget: usize,
@@ -134,7 +151,6 @@ impl<'a> Walk<'_, 'a> {
         }
     }
 
-    /// Pairs elements by position, or by the value of the first field if a set has another order.
     fn list(
         &mut self,
         read: Value<'a>,
@@ -142,22 +158,11 @@ impl<'a> Walk<'_, 'a> {
         depth: usize,
     ) -> Result<(), Stop> {
         let elements = || written.into_iter().flat_map(Value::elements);
-        let first = elements().next().and_then(|element| element.entries().next());
-        let tag_of = |element: Value<'a>| {
-            let name = first?.name();
-            element.entries().find(|entry| entry.name() == name).map(|entry| entry.value.content())
-        };
-        let by_tag = OnceCell::<BTreeMap<_, _>>::new();
-        let index = || elements().filter_map(|it| Some((tag_of(it)?, it))).collect();
         // A written set is shorter if a catch-all variant has replaced several unknown variants.
         let first_text = elements().next().filter(|element| element.kind() == Kind::Text);
-        let mut in_order = elements();
+        let mut partner_of = self.partners(read.elements(), elements)?;
         for element in read.elements() {
-            let mut partner = in_order.next().or(first_text);
-            if let Some(tag) = tag_of(element).filter(|tag| partner.and_then(tag_of) != Some(tag)) {
-                partner = by_tag.get_or_init(index).get(tag).copied().or(partner);
-            }
-            self.value(element, partner, depth)?;
+            self.value(element, partner_of(element).or(first_text), depth)?;
         }
         Ok(())
     }
@@ -170,22 +175,31 @@ impl<'a> Walk<'_, 'a> {
     ) -> Result<(), Stop> {
         let entries = Vec::from_iter(written.into_iter().flat_map(Value::entries));
         let by_name: BTreeMap<_, _> = entries.iter().map(|it| (it.name(), it.value)).collect();
-        let record = Record::new(read, &by_name, written.map(|_| entries));
+        let entries =
+            if self.has_output { written.map(|_| entries) } else { Some(read.entries().collect()) };
+        let record = Record::new(read, &by_name, entries);
         self.visitor.record(&record, &self.ancestors)?;
         let parent = self.ancestors.last().map(|parent| parent.path);
         let tag = record.written.first().map(|it| it.value).filter(|it| is_identifier(*it));
         let tag = hash(tag.map(Value::content));
-        // The content of an alias is written under one of the added names.
-        let mut renamed = record.added.iter().map(|it| it.value).filter(|it| it.is_container());
+        // The content of a key that this build spells differently is under one of the added keys.
+        let dropped = record.dropped.iter().map(|dropped| dropped.value);
+        let added = || record.added_contents().map(|added| added.value);
+        let mut partner_of = self.partners(dropped, added)?;
         for entry in read.entries().filter(|entry| entry.value.kind() != Kind::Null) {
             let mut partner = by_name.get(entry.name()).copied();
             if partner.is_some_and(|partner| partner.bytes == entry.value.bytes) {
                 continue;
             }
+            let content = match partner {
+                None => record.find_content(entry, self.aliases),
+                Some(partner) => Content::Found(partner),
+            };
             let place = Place {
                 record: read,
                 entry,
                 is_written: partner.is_some(),
+                is_ambiguous: matches!(content, Content::Ambiguous),
                 may_be_field: record.may_be_field(entry),
                 path: hash((parent, entry.name())),
                 tag,
@@ -194,13 +208,40 @@ impl<'a> Walk<'_, 'a> {
                 if !self.visitor.dropped(&record, place, &self.ancestors)? {
                     continue;
                 }
-                partner = entry.value.is_container().then(|| renamed.next()).flatten();
+                partner = match content {
+                    Content::Found(content) => Some(content),
+                    _ if has_content(entry.value) => partner_of(entry.value),
+                    _ => None,
+                };
             }
             self.ancestors.push(place);
             self.value(entry.value, partner, depth)?;
             self.ancestors.pop();
         }
         Ok(())
+    }
+
+    /// Returns a function that finds the written element for each element in turn.
+    fn partners<R, W, I>(
+        &mut self,
+        read: R,
+        written: W,
+    ) -> Result<impl FnMut(Value<'a>) -> Option<Value<'a>> + use<'a, R, W, I>, Stop>
+    where
+        R: Iterator<Item = Value<'a>>,
+        W: Fn() -> I,
+        I: Iterator<Item = Value<'a>>,
+    {
+        let by_content = if self.pairing == Pairing::Content && written().nth(1).is_some() {
+            order::by_content(read, written(), &mut self.budget)?
+        } else {
+            BTreeMap::new()
+        };
+        let mut by_position = order::by_position(written);
+        // The position advances for every element.
+        Ok(move |element: Value<'a>| {
+            by_content.get(&element.start).copied().or(by_position(element))
+        })
     }
 }
 
@@ -235,6 +276,7 @@ impl<'a> Record<'a> {
             differences: hash([names(&dropped), names(&added)]),
             written,
             added,
+            dropped,
             may_be_struct,
         }
     }
@@ -243,6 +285,49 @@ impl<'a> Record<'a> {
     pub(super) fn may_be_field(&self, entry: Entry<'_>) -> bool {
         self.may_be_struct && is_identifier(entry.key)
     }
+
+    /// Finds the content of a dropped field, if the record has several aliases or new fields.
+    fn find_content(&self, entry: Entry<'a>, aliases: &Aliases) -> Content<'a> {
+        if !has_content(entry.value) || !self.may_be_field(entry) {
+            return Content::InOrder;
+        }
+        let dropped = self.dropped.iter().filter(|it| has_content(it.value)).count();
+        if dropped * self.added_contents().count() <= 1 {
+            return Content::InOrder;
+        }
+        let copies =
+            |all: &[Entry<'_>]| all.iter().filter(|it| it.value.bytes == entry.value.bytes).count();
+        if copies(&self.added) >= copies(&self.dropped) {
+            return Content::Found(entry.value);
+        }
+        let mut content = Content::InOrder;
+        for added in self.added_contents() {
+            match aliases.get(entry.key, added.key) {
+                Some(true) => return Content::Found(added.value),
+                Some(false) => {}
+                None => content = Content::Ambiguous,
+            }
+        }
+        content
+    }
+
+    fn added_contents(&self) -> impl Iterator<Item = &Entry<'a>> {
+        self.added.iter().filter(|added| has_content(added.value))
+    }
+}
+
+/// Where the output has the content of an entry.
+enum Content<'a> {
+    Found(Value<'a>),
+    /// Under the next added key, if anywhere.
+    InOrder,
+    /// See [`Place::is_ambiguous`].
+    Ambiguous,
+}
+
+/// Returns whether a value is a list or a map that is not empty.
+pub(super) fn has_content(value: Value<'_>) -> bool {
+    value.is_container() && !value.is_empty()
 }
 
 /// Returns whether `written` may be a catch-all variant that has replaced `read`. A written text

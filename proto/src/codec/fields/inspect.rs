@@ -1,13 +1,17 @@
 //! Applies a rule to one value.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use super::diff::{self, Place, Record, Stop, Visitor};
-use super::probe::{Digest, Probes, Reading, name_of, text_of};
+use super::aliases::{Aliases, Learner, Suspects};
+use super::diff::{self, Stop, Visitor};
+use super::inspection::Inspection;
+use super::order::Pairing;
+use super::probe::{Budget, Digest, Probes};
 use super::reencode::{Reencode, When};
 use super::shapes::{Marks, Shapes};
 use super::specimen::{Cut, Specimen};
-use super::syntax::{Entry, Syntax, Value};
+use super::survey::{Added, Survey};
+use super::syntax::{Syntax, Value};
 use crate::codec::guard::{Ignored, watch_ignored};
 use crate::codec::{CodecFault, catch_panic};
 
@@ -29,6 +33,8 @@ pub(super) enum Finding {
         unknown: String,
         missing: String,
     },
+    /// An unknown field, whose name more records lack than are probed.
+    MaybeMoved(String),
     /// The check has reached a limit.
     Undecided,
 }
@@ -54,68 +60,38 @@ impl Reader {
             return None;
         }
         let Some(pair) = self.pair(bytes, &written) else { return Some(Finding::Undecided) };
-        let mut survey = Survey::default();
-        let is_complete = pair.compare(&mut survey).is_ok();
-        let differs = match rule {
+        let mut search = Search::new(self, rule, pair);
+        let survey = search.survey().ok();
+        let differs = survey.as_ref().is_none_or(|survey| match rule {
             Rule::Renamed => survey.has_dropped && !survey.added.is_empty(),
             Rule::Unknown => survey.has_dropped || survey.has_changed,
             Rule::UnknownOrMissing => true,
-        };
-        if is_complete && !differs || rule != Rule::UnknownOrMissing && self.ignores_all_of(bytes) {
+        });
+        if !differs || rule != Rule::UnknownOrMissing && self.ignores_all_of(bytes) {
             return None;
         }
-        let mut shapes = Shapes::new(rule, &self.ignored, &survey.added, pair.read);
-        let is_complete = pair.compare(&mut shapes).is_ok();
-        let finding = self.probe(rule, pair, &shapes.into_marks());
-        finding.or((!is_complete).then_some(Finding::Undecided))
+        survey.map_or(Some(Finding::Undecided), |survey| search.run(survey))
     }
 
     /// Inspects a value that the type reads but cannot write, such as a variant with
-    /// `skip_serializing`. Without an output, any field that the type skips may have been renamed.
+    /// `skip_serializing`. Without an output, any unknown field may have been renamed.
     fn inspect_unwritable(&self, bytes: &[u8]) -> Option<Finding> {
-        let mut paths = self.watch(bytes).paths;
+        let Ignored { mut paths, has_buffered } = self.watch(bytes);
         paths.retain(|path| !self.ignored.contains(path));
-        let paths = BTreeSet::from_iter(paths.into_iter().take(MAX_PATHS));
-        (!paths.is_empty()).then_some(Finding::Unknown(paths))
-    }
-
-    /// Probes the marked differences, in the smallest document that has all of them.
-    fn probe(&self, rule: Rule, whole: Pair<'_>, marks: &Marks) -> Option<Finding> {
-        if marks.is_empty() {
+        if !paths.is_empty() {
+            return Some(Finding::Unknown(paths.into_iter().take(MAX_PATHS).collect()));
+        }
+        if !has_buffered {
             return None;
         }
-        let length = whole.read.bytes.len();
-        let free = if rule == Rule::Renamed { FREE_BYTES_FOR_RENAMES } else { FREE_BYTES };
-        let max_bytes = length.saturating_mul(DECODINGS).max(free);
-        let is_large = length.saturating_mul(marks.len()) > MAX_BYTES_WITHOUT_SPECIMEN;
-        let cuts = Cut::ALL.into_iter().filter(|_| is_large);
-        for Specimen { bytes, marks } in cuts.filter_map(|cut| cut.apply(whole.read, marks)) {
-            let written = catch_panic(|| (self.reencode)(&bytes, When::Always)).ok().flatten();
-            let pair = written.as_ref().and_then(|written| self.pair(&bytes, written));
-            if let Some(pair) = pair.filter(|pair| pair.differs_at(&marks)) {
-                return self.probe_in(rule, pair, &marks, max_bytes);
-            }
-        }
-        self.probe_in(rule, whole, marks, max_bytes)
-    }
-
-    fn probe_in(
-        &self,
-        rule: Rule,
-        pair: Pair<'_>,
-        marks: &Marks,
-        max_bytes: usize,
-    ) -> Option<Finding> {
-        let mut survey = Survey { marks: Some(marks), ..Survey::default() };
-        let is_surveyed = pair.compare(&mut survey).is_ok();
-        let probes = Probes::new(self.reencode, pair.input, pair.written.bytes, max_bytes);
-        let mut inspection = Inspection::new(rule, &self.ignored, probes, survey.added, marks);
-        let is_complete = pair.compare(&mut inspection).is_ok() && is_surveyed;
-        inspection.finding.or((!is_complete).then_some(Finding::Undecided))
+        let Some(read) = self.syntax.parse(bytes) else { return Some(Finding::Undecided) };
+        let pair = Pair { input: bytes, read, written: None };
+        Search::new(self, Rule::Unknown, pair).run(Survey::default())
     }
 
     fn pair<'a>(&self, input: &'a [u8], output: &'a [u8]) -> Option<Pair<'a>> {
-        Some(Pair { input, read: self.syntax.parse(input)?, written: self.syntax.parse(output)? })
+        let written = Some(self.syntax.parse(output)?);
+        Some(Pair { input, read: self.syntax.parse(input)?, written })
     }
 
     /// Returns whether the guard sees all fields that the type skips, and all of them are ignored.
@@ -132,273 +108,166 @@ impl Reader {
     }
 }
 
-/// Returns whether `ignore` lists the keys that lead to an entry.
-pub(super) fn is_listed(ignored: &[String], place: Place<'_>, ancestors: &[Place<'_>]) -> bool {
-    ignored.iter().any(|path| {
-        let mut parents = ancestors.iter().map(|parent| parent.entry.name());
-        let rest = parents
-            .try_fold(path.as_bytes(), |rest, name| rest.strip_prefix(name)?.strip_prefix(b"."));
-        rest == Some(place.entry.name())
-    })
-}
-
 /// An input, and the output that this build writes for it.
 #[derive(Clone, Copy)]
 struct Pair<'a> {
     /// The bytes of `read`, with any whitespace around them.
     input: &'a [u8],
     read: Value<'a>,
-    written: Value<'a>,
+    /// `None` if the type cannot write the value.
+    written: Option<Value<'a>>,
 }
 
-impl<'a> Pair<'a> {
-    fn compare(self, visitor: &mut dyn Visitor<'a>) -> Result<(), Stop> {
-        diff::compare(self.read, self.written, visitor)
+/// The search for a finding in one value.
+struct Search<'a> {
+    reader: &'a Reader,
+    rule: Rule,
+    whole: Pair<'a>,
+    aliases: Aliases,
+    pairing: Pairing,
+    budget: Budget,
+}
+
+impl<'a> Search<'a> {
+    fn new(reader: &'a Reader, rule: Rule, whole: Pair<'a>) -> Self {
+        let free = if rule == Rule::Renamed { FREE_BYTES_FOR_RENAMES } else { FREE_BYTES };
+        let budget = Budget::new(whole.input.len().saturating_mul(DECODINGS).max(free));
+        Self {
+            reader,
+            rule,
+            whole,
+            aliases: Aliases::default(),
+            pairing: Pairing::Position,
+            budget,
+        }
+    }
+
+    fn run(&mut self, survey: Survey<'a>) -> Option<Finding> {
+        self.find(survey).unwrap_or(Some(Finding::Undecided))
+    }
+
+    fn find(&mut self, mut survey: Survey<'a>) -> Result<Option<Finding>, Stop> {
+        for _ in 0..MAX_ALIAS_DEPTH {
+            if survey.ambiguous.is_empty() {
+                return self.sample(&survey.added);
+            }
+            self.learn(&survey.ambiguous.into_values().collect())?;
+            survey = self.survey()?;
+        }
+        Err(Stop::Exhausted)
+    }
+
+    /// Surveys the whole value, and pairs elements by content if a collection has another order.
+    fn survey(&mut self) -> Result<Survey<'a>, Stop> {
+        let mut survey = Survey::default();
+        self.compare(self.whole, &mut survey)?;
+        let output = self.whole.written.map_or(&[][..], |written| written.bytes);
+        if self.pairing == Pairing::Position && survey.may_be_reordered(output) {
+            self.pairing = Pairing::Content;
+            return self.survey();
+        }
+        Ok(survey)
+    }
+
+    /// Probes one difference of each shape, and then all other aliases at once.
+    fn sample(&mut self, added: &Added<'a>) -> Result<Option<Finding>, Stop> {
+        let mut shapes = Shapes::new(self.rule, &self.reader.ignored, added, self.whole.read);
+        let walked = self.compare(self.whole, &mut shapes);
+        let (marks, suspects) = shapes.finish();
+        if let Some(finding) = self.probe(&marks)? {
+            return Ok(Some(finding));
+        }
+        walked?;
+        self.confirm(&suspects)
+    }
+
+    /// Confirms that a key which is an alias in one record is an alias in all of them.
+    fn confirm(&mut self, suspects: &Suspects<'a>) -> Result<Option<Finding>, Stop> {
+        self.learn(&suspects.examples)?;
+        let mut renames = suspects.renames(&self.aliases);
+        if renames.is_empty() {
+            return Ok(None);
+        }
+        let mut probes = self.probes(self.whole);
+        for _ in 0..MAX_FALSE_ALIASES {
+            let Some(rename) = probes.find_false_alias(&renames)? else { return Ok(None) };
+            if let Some(finding) = self.probe(&Marks::from([rename.old.start]))? {
+                return Ok(Some(finding));
+            }
+            // Records with these names ignore the key, or read it in another way.
+            renames.retain(|it| it.group != rename.group || it.old.bytes != rename.old.bytes);
+        }
+        Err(Stop::Exhausted)
+    }
+
+    fn learn(&mut self, marks: &Marks) -> Result<(), Stop> {
+        let learned = self.in_specimen(marks, |pair, marks| {
+            let probes = self.probes(pair);
+            let mut learner = Learner { probes, marks, learned: Aliases::default() };
+            self.compare(pair, &mut learner).map(|()| learner.learned)
+        })?;
+        self.aliases.extend(learned);
+        Ok(())
+    }
+
+    fn probe(&self, marks: &Marks) -> Result<Option<Finding>, Stop> {
+        self.in_specimen(marks, |pair, marks| {
+            let mut survey = Survey::of_marks(marks);
+            let surveyed = self.compare(pair, &mut survey);
+            let ignored = &self.reader.ignored;
+            let mut inspection =
+                Inspection::new(self.rule, ignored, self.probes(pair), survey.added, marks);
+            let walked = self.compare(pair, &mut inspection).and(surveyed);
+            if inspection.finding.is_some() {
+                Ok(inspection.finding)
+            } else {
+                walked.map(|()| None)
+            }
+        })
+    }
+
+    /// Calls `probe` with the smallest document that has all of the marked differences.
+    fn in_specimen<T: Default>(
+        &self,
+        marks: &Marks,
+        probe: impl FnOnce(Pair<'_>, &Marks) -> Result<T, Stop>,
+    ) -> Result<T, Stop> {
+        if marks.is_empty() {
+            return Ok(T::default());
+        }
+        let Pair { input, read, written } = self.whole;
+        let is_large = input.len().saturating_mul(marks.len()) > MAX_BYTES_WITHOUT_SPECIMEN;
+        let cuts = Cut::ALL.into_iter().filter(|_| is_large);
+        for Specimen { bytes, marks } in cuts.filter_map(|cut| cut.apply(read, marks)) {
+            let output = catch_panic(|| (self.reader.reencode)(&bytes, When::Always));
+            let pair = match &output {
+                Ok(_) | Err(CodecFault::Encode(_)) if written.is_none() => read
+                    .syntax
+                    .parse(&bytes)
+                    .map(|read| Pair { input: &bytes, read, written: None }),
+                Ok(Some(output)) => self.reader.pair(&bytes, output),
+                _ => None,
+            };
+            if let Some(pair) = pair.filter(|pair| self.differs_at(*pair, &marks)) {
+                return probe(pair, &marks);
+            }
+        }
+        probe(self.whole, marks)
     }
 
     /// Returns whether the input and the output differ at each mark.
-    fn differs_at(self, marks: &'a Marks) -> bool {
-        let mut survey = Survey { marks: Some(marks), ..Survey::default() };
-        self.compare(&mut survey).is_ok() && survey.count == marks.len()
-    }
-}
-
-/// The differences of a value, which are found without probes.
-#[derive(Default)]
-struct Survey<'a> {
-    /// The differences to which the survey is limited.
-    marks: Option<&'a Marks>,
-    count: usize,
-    has_dropped: bool,
-    has_changed: bool,
-    added: Added<'a>,
-}
-
-/// For each name that this build adds, the first record that lacks it.
-pub(super) type Added<'a> = BTreeMap<&'a [u8], (Value<'a>, Entry<'a>)>;
-
-impl Survey<'_> {
-    /// Counts a difference, and returns whether the survey covers it.
-    fn covers(&mut self, value: Value<'_>) -> bool {
-        let is_covered = self.marks.is_none_or(|marks| marks.contains(&value.start));
-        self.count += usize::from(is_covered);
-        is_covered
-    }
-}
-
-impl<'a> Visitor<'a> for Survey<'a> {
-    fn record(&mut self, record: &Record<'a>, _: &[Place<'a>]) -> Result<(), Stop> {
-        if !record.added.is_empty() && self.covers(record.value) {
-            for entry in &record.added {
-                self.added.entry(entry.name()).or_insert((record.value, *entry));
-            }
-        }
-        Ok(())
+    fn differs_at<'p>(&self, pair: Pair<'p>, marks: &'p Marks) -> bool {
+        let mut survey = Survey::of_marks(marks);
+        self.compare(pair, &mut survey).is_ok() && survey.count == marks.len()
     }
 
-    fn dropped(&mut self, _: &Record<'a>, place: Place<'a>, _: &[Place<'a>]) -> Result<bool, Stop> {
-        self.has_dropped |= self.covers(place.entry.key);
-        Ok(true)
+    fn compare<'p>(&self, pair: Pair<'p>, visitor: &mut dyn Visitor<'p>) -> Result<(), Stop> {
+        diff::compare(pair.read, pair.written, &self.aliases, self.pairing, visitor)
     }
 
-    fn changed(&mut self, read: Value<'a>, _: Value<'a>, _: &[Place<'a>]) -> Result<(), Stop> {
-        self.has_changed |= self.covers(read);
-        Ok(())
-    }
-}
-
-struct Inspection<'a> {
-    rule: Rule,
-    ignored: &'a [String],
-    probes: Probes<'a>,
-    added: Added<'a>,
-    marks: &'a Marks,
-    /// The paths of unknown fields, whose content needs no inspection.
-    unknown: BTreeSet<u64>,
-    /// The paths of fields that this build writes, but does not read.
-    computed: BTreeSet<u64>,
-    /// The first missing field of each probed record, by the offset of the record.
-    missing: BTreeMap<usize, Option<String>>,
-    /// Whether each probed ancestor belongs to a map, by the offset of its key.
-    in_map: BTreeMap<usize, bool>,
-    finding: Option<Finding>,
-}
-
-impl<'a> Visitor<'a> for Inspection<'a> {
-    fn record(&mut self, record: &Record<'a>, _: &[Place<'a>]) -> Result<(), Stop> {
-        if self.rule == Rule::UnknownOrMissing && self.marks.contains(&record.value.start) {
-            if let Some(name) = self.missing_in(record)? {
-                self.finding = Some(Finding::Missing(name));
-                return Err(Stop::Decided);
-            }
-        }
-        Ok(())
-    }
-
-    fn dropped(
-        &mut self,
-        record: &Record<'a>,
-        place: Place<'a>,
-        ancestors: &[Place<'a>],
-    ) -> Result<bool, Stop> {
-        if self.is_computed(ancestors) || is_listed(self.ignored, place, ancestors) {
-            return Ok(false);
-        }
-        if self.marks.contains(&place.entry.key.start) {
-            self.unknown.remove(&place.path);
-            if self.rule == Rule::Renamed {
-                self.check_renamed(record, place, ancestors)?;
-            } else {
-                self.check_unknown(record, place, ancestors)?;
-            }
-        }
-        Ok(!self.unknown.contains(&place.path))
-    }
-
-    fn changed(
-        &mut self,
-        read: Value<'a>,
-        _: Value<'a>,
-        ancestors: &[Place<'a>],
-    ) -> Result<(), Stop> {
-        if self.marks.contains(&read.start)
-            && !self.is_computed(ancestors)
-            && self.probes.is_unknown_variant(read)?
-        {
-            self.report_variant(read, ancestors)?;
-        }
-        Ok(())
-    }
-}
-
-impl<'a> Inspection<'a> {
-    fn new(
-        rule: Rule,
-        ignored: &'a [String],
-        probes: Probes<'a>,
-        added: Added<'a>,
-        marks: &'a Marks,
-    ) -> Self {
-        Self {
-            rule,
-            ignored,
-            probes,
-            added,
-            marks,
-            unknown: BTreeSet::new(),
-            computed: BTreeSet::new(),
-            missing: BTreeMap::new(),
-            in_map: BTreeMap::new(),
-            finding: None,
-        }
-    }
-
-    fn is_computed(&self, ancestors: &[Place<'a>]) -> bool {
-        let is_computed = |it: &Place<'_>| it.is_written && self.computed.contains(&it.path);
-        !self.computed.is_empty() && ancestors.iter().any(is_computed)
-    }
-
-    fn check_unknown(
-        &mut self,
-        record: &Record<'a>,
-        place: Place<'a>,
-        ancestors: &[Place<'a>],
-    ) -> Result<(), Stop> {
-        if let Some(path) = self.unknown_path(place, ancestors)? {
-            return self.report(path);
-        }
-        let may_be_variant = !record.added.is_empty() && !self.unknown.contains(&place.path);
-        if may_be_variant && self.probes.has_unknown_key(place)? {
-            return self.report_variant(place.entry.key, ancestors);
-        }
-        Ok(())
-    }
-
-    /// Reports an unknown variant, unless `ignore` lists the variant or its field.
-    fn report_variant(&mut self, name: Value<'a>, ancestors: &[Place<'a>]) -> Result<(), Stop> {
-        let Some(parent) = self.parent_path(ancestors)? else { return Ok(()) };
-        let path = format!("{parent}{}", text_of(name));
-        let is_listed =
-            |listed: &String| *listed == path || parent.strip_suffix('.') == Some(listed);
-        if self.ignored.iter().any(is_listed) { Ok(()) } else { self.report(path) }
-    }
-
-    fn report(&mut self, path: String) -> Result<(), Stop> {
-        let finding = self.finding.get_or_insert(Finding::Unknown(BTreeSet::new()));
-        let Finding::Unknown(paths) = finding else { return Err(Stop::Decided) };
-        paths.insert(path);
-        if paths.len() < MAX_PATHS { Ok(()) } else { Err(Stop::Decided) }
-    }
-
-    /// Refuses an unknown field if its record lacks a field, or if another record lacks its name.
-    fn check_renamed(
-        &mut self,
-        record: &Record<'a>,
-        place: Place<'a>,
-        ancestors: &[Place<'a>],
-    ) -> Result<(), Stop> {
-        let Some(unknown) = self.unknown_path(place, ancestors)? else { return Ok(()) };
-        let mut missing = self.missing_in(record)?;
-        if let (None, Some(&(other, added))) = (&missing, self.added.get(place.entry.name())) {
-            missing = self.probes.is_missing(other, added)?.then(|| name_of(added));
-        }
-        let Some(missing) = missing else { return Ok(()) };
-        self.finding = Some(Finding::Renamed { unknown, missing });
-        Err(Stop::Decided)
-    }
-
-    fn missing_in(&mut self, record: &Record<'a>) -> Result<Option<String>, Stop> {
-        if let Some(known) = self.missing.get(&record.value.start) {
-            return Ok(known.clone());
-        }
-        let mut missing = None;
-        for added in &record.added {
-            if self.probes.is_missing(record.value, *added)? {
-                missing = Some(name_of(*added));
-                break;
-            }
-        }
-        if !record.added.is_empty() {
-            self.missing.insert(record.value.start, missing.clone());
-        }
-        Ok(missing)
-    }
-
-    /// Returns the path of an entry that the type neither reads nor ignores.
-    fn unknown_path(
-        &mut self,
-        place: Place<'a>,
-        ancestors: &[Place<'a>],
-    ) -> Result<Option<String>, Stop> {
-        let Reading::Unread(mut path) = self.probes.reading(place)? else { return Ok(None) };
-        self.unknown.insert(place.path);
-        if path.is_none() {
-            path = self.parent_path(ancestors)?.map(|parent| parent + &name_of(place.entry));
-        }
-        Ok(path.filter(|path| !self.ignored.contains(path)))
-    }
-
-    /// Returns the names of the fields among the ancestors, each followed by a dot. The keys of
-    /// maps are no part of a path. Returns `None` if the type does not read an ancestor.
-    fn parent_path(&mut self, ancestors: &[Place<'a>]) -> Result<Option<String>, Stop> {
-        let mut path = String::new();
-        for place in ancestors {
-            let is_in_map = match self.in_map.get(&place.entry.key.start) {
-                Some(is_in_map) => *is_in_map,
-                None if matches!(self.probes.reading(*place)?, Reading::Read) => {
-                    self.probes.is_in_map(*place)?
-                }
-                None => {
-                    self.computed.extend(place.is_written.then_some(place.path));
-                    return Ok(None);
-                }
-            };
-            self.in_map.insert(place.entry.key.start, is_in_map);
-            if !is_in_map {
-                path = format!("{path}{}.", name_of(place.entry));
-            }
-        }
-        Ok(Some(path))
+    fn probes<'p>(&'p self, pair: Pair<'p>) -> Probes<'p> {
+        let written = pair.written.map(|written| written.bytes);
+        Probes::new(self.reader.reencode, pair.input, written, &self.budget)
     }
 }
 
@@ -410,5 +279,9 @@ const FREE_BYTES: usize = 64 << 20;
 const FREE_BYTES_FOR_RENAMES: usize = 16 << 20;
 /// The bytes that probes decode faster than a specimen is made.
 const MAX_BYTES_WITHOUT_SPECIMEN: usize = 16 << 10;
+/// The nesting of records with several aliases, each level of which takes one more comparison.
+const MAX_ALIAS_DEPTH: usize = 8;
+/// The number of shapes in which a key may turn out not to be the alias that it is elsewhere.
+const MAX_FALSE_ALIASES: usize = 4;
 /// The number of unknown fields that an error lists.
-const MAX_PATHS: usize = 32;
+pub(super) const MAX_PATHS: usize = 32;

@@ -12,6 +12,7 @@
 //!    passes.
 //! 3. A field that differs is *probed*: a copy of the input is changed in that field, and decoded
 //!    again. One field of each shape is probed, in a short copy of the input.
+//! 4. If a field is an alias, one more probe confirms the alias for all records together.
 //!
 //! The work is limited, and a value that needs more is refused. For a follower's records, and for
 //! messages of which only the writer declares `evolve`, the check precedes decoding, and costs one
@@ -21,12 +22,16 @@
 //! depend on the content, so one peer's message could otherwise decide how another peer's message
 //! is read.
 
+mod aliases;
 mod diff;
 mod inspect;
+mod inspection;
+mod order;
 mod probe;
 mod reencode;
 mod shapes;
 mod specimen;
+mod survey;
 mod syntax;
 
 use std::sync::Arc;
@@ -231,6 +236,13 @@ fn describe(finding: &Finding, manifest: &str) -> String {
             format!(
                 "`{unknown}` is present but unknown, and `{missing}` is missing; add an alias, or \
                  add `ignore(\"{unknown}\")` if the field was removed"
+            )
+        }
+        Finding::MaybeMoved(unknown) => {
+            let unknown = short(unknown);
+            format!(
+                "`{unknown}` is present but unknown, and may have moved to another struct; restore \
+                 it, or add `ignore(\"{unknown}\")` if the field was removed"
             )
         }
         Finding::Undecided => {

@@ -1,19 +1,28 @@
 //! Probes, which decode a changed copy of a value to learn how the type treats a field.
 
+use std::cell::Cell;
+
+use super::aliases::Rename;
 use super::diff::{Place, Stop};
 use super::reencode::{Reencode, When};
 use super::syntax::{Entry, Kind, Value};
-use crate::codec::catch_panic;
 use crate::codec::guard::watch_ignored;
+use crate::codec::{CodecFault, catch_panic};
 
 pub(super) struct Probes<'a> {
     reencode: Reencode,
     document: &'a [u8],
-    written: &'a [u8],
+    /// `None` if the type cannot write the value. A probe then shows only whether decoding fails.
+    written: Option<&'a [u8]>,
     /// The digest of the output for the unchanged document, or `None` if that output varies.
     expected: Option<Digest>,
-    /// The number of probes that may still run.
-    remaining: usize,
+    budget: &'a Budget,
+}
+
+/// What the probes of one value may still decode.
+pub(super) struct Budget {
+    probes: Cell<usize>,
+    bytes: Cell<usize>,
 }
 
 /// How a type treats an entry.
@@ -29,15 +38,13 @@ pub(super) enum Reading {
 pub(super) struct Digest([usize; 256]);
 
 impl<'a> Probes<'a> {
-    /// Creates probes that together decode about `max_bytes` at most.
     pub(super) fn new(
         reencode: Reencode,
         document: &'a [u8],
-        written: &'a [u8],
-        max_bytes: usize,
+        written: Option<&'a [u8]>,
+        budget: &'a Budget,
     ) -> Self {
-        let remaining = (max_bytes / document.len().max(1)).min(MAX_PROBES);
-        Self { reencode, document, written, expected: Some(Digest::of(written)), remaining }
+        Self { reencode, document, written, expected: written.map(Digest::of), budget }
     }
 
     /// An entry is unread if decoding is affected neither by a value of another type nor by the
@@ -49,7 +56,7 @@ impl<'a> Probes<'a> {
             return Ok(Reading::Read);
         }
         let (written, ignored) = watch_ignored(|| self.replace(key, &key.syntax.text(MARKER)));
-        if self.is_affected(written?)? {
+        if self.is_affected(written?)? || self.written.is_none() && self.takes_any_value(place)? {
             return Ok(Reading::Read);
         }
         let parent = ignored.paths.iter().find_map(|path| path.strip_suffix(MARKER));
@@ -59,15 +66,37 @@ impl<'a> Probes<'a> {
     /// Returns whether the type would read the field `added` if `record` had that field. A computed
     /// field is not missing, and neither is a field that the record has under an alias.
     pub(super) fn is_missing(&mut self, record: Value<'_>, added: Entry<'_>) -> Result<bool, Stop> {
-        let with = |value: &[u8]| {
-            let entries = record.entries().map(Entry::encoded);
-            record.syntax.map(entries.map(|[key, it]| [key, it]).chain([[added.key.bytes, value]]))
-        };
-        if self.replace(record, &with(added.value.bytes))?.is_none() {
+        if self.add(record, added.encoded())?.is_none() {
             return Ok(false);
         }
-        let written = self.replace(record, &with(&other_type(added.value)))?;
+        let written = self.add(record, [added.key.bytes, &other_type(added.value)])?;
         self.is_affected(written)
+    }
+
+    /// Returns whether an entry and `added` are the same field, which the type takes only once.
+    pub(super) fn is_alias(&mut self, place: Place<'_>, added: Entry<'_>) -> Result<bool, Stop> {
+        let Place { record, entry, .. } = place;
+        if self.add(record, added.encoded())?.is_some() {
+            return Ok(false);
+        }
+        let entries =
+            record.entries().map(|it| if it.key.start == entry.key.start { added } else { it });
+        Ok(self.replace(record, &record.syntax.map(entries.map(Entry::encoded)))?.is_some())
+    }
+
+    /// Returns a rename that affects decoding, and whose key is therefore no alias in its record.
+    pub(super) fn find_false_alias<'r>(
+        &mut self,
+        mut renames: &[Rename<'r>],
+    ) -> Result<Option<Rename<'r>>, Stop> {
+        if renames.is_empty() || !self.is_affected_by(renames)? {
+            return Ok(None);
+        }
+        while renames.len() > 1 {
+            let (left, right) = renames.split_at(renames.len() / 2);
+            renames = if self.is_affected_by(left)? { left } else { right };
+        }
+        Ok(renames.first().copied())
     }
 
     /// Returns whether the output has lost `text`, and the type reads an arbitrary text in the same
@@ -76,7 +105,8 @@ impl<'a> Probes<'a> {
         let written = self.replace(text, &text.syntax.text(MARKER))?;
         let count =
             |all: &[u8]| all.windows(text.bytes.len()).filter(|it| *it == text.bytes).count();
-        Ok(!self.is_affected(written)? && count(self.written) < count(self.document))
+        Ok(!self.is_affected(written)?
+            && count(self.written.unwrap_or_default()) < count(self.document))
     }
 
     /// Returns whether the key of an entry that the type reads is an unknown variant. Removing
@@ -94,12 +124,43 @@ impl<'a> Probes<'a> {
     /// Returns whether an entry that the type reads belongs to a map rather than to a struct.
     pub(super) fn is_in_map(&mut self, place: Place<'_>) -> Result<bool, Stop> {
         let Place { record, entry, .. } = place;
+        if self.written.is_none() {
+            return Ok(self.add(record, entry.encoded())?.is_some());
+        }
         let renamed = self.replace(entry.key, &record.syntax.text(MARKER))?;
         if let Some(written) = renamed {
             return Ok(has_marker(&written));
         }
         // Either the field is required, or the keys of the map have another type.
         Ok(self.remove(place)?.is_some())
+    }
+
+    /// Returns whether an entry is an optional field of any type, or a part of such a value. Only a
+    /// field is refused when it is repeated.
+    fn takes_any_value(&mut self, place: Place<'_>) -> Result<bool, Stop> {
+        let Place { record, entry, .. } = place;
+        let text = record.syntax.text(MARKER);
+        Ok(self.add(record, entry.encoded())?.is_none()
+            || self.replace(record, &text)?.is_some()
+                && self.replace(record, &record.syntax.list(&text))?.is_some())
+    }
+
+    fn is_affected_by(&mut self, renames: &[Rename<'_>]) -> Result<bool, Stop> {
+        let mut document = Vec::with_capacity(self.document.len());
+        let mut start = 0;
+        for Rename { old, new, .. } in renames {
+            document.extend_from_slice(self.document.get(start..old.start).unwrap_or_default());
+            document.extend_from_slice(new.bytes);
+            start = old.start + old.bytes.len();
+        }
+        document.extend_from_slice(self.document.get(start..).unwrap_or_default());
+        let written = self.run(&document)?;
+        self.is_affected(written)
+    }
+
+    fn add(&mut self, record: Value<'_>, entry: [&[u8]; 2]) -> Result<Option<Vec<u8>>, Stop> {
+        let entries = record.entries().map(|it| [it.key.bytes, it.value.bytes]);
+        self.replace(record, &record.syntax.map(entries.chain([entry])))
     }
 
     fn remove(&mut self, place: Place<'_>) -> Result<Option<Vec<u8>>, Stop> {
@@ -130,8 +191,24 @@ impl<'a> Probes<'a> {
 
     /// Returns the output for a document, or `None` if the type refuses the document.
     fn run(&mut self, document: &[u8]) -> Result<Option<Vec<u8>>, Stop> {
-        self.remaining = self.remaining.checked_sub(1).ok_or(Stop::Exhausted)?;
-        Ok(catch_panic(|| (self.reencode)(document, When::Always)).ok().flatten())
+        self.budget.charge(self.document.len())?;
+        let written = catch_panic(|| (self.reencode)(document, When::Always));
+        Ok(match written {
+            Ok(_) | Err(CodecFault::Encode(_)) if self.written.is_none() => Some(Vec::new()),
+            written => written.ok().flatten(),
+        })
+    }
+}
+
+impl Budget {
+    pub(super) fn new(bytes: usize) -> Self {
+        Self { probes: Cell::new(MAX_PROBES), bytes: Cell::new(bytes) }
+    }
+
+    fn charge(&self, bytes: usize) -> Result<(), Stop> {
+        self.probes.set(self.probes.get().checked_sub(1).ok_or(Stop::Exhausted)?);
+        self.bytes.set(self.bytes.get().checked_sub(bytes).ok_or(Stop::Exhausted)?);
+        Ok(())
     }
 }
 

@@ -5,12 +5,18 @@
 //! *classes* by the name of the field. Within a class, a *feature* such as the path or a tag may
 //! indicate another type, so one difference is chosen for each value of each feature. A feature
 //! with more values than a type would declare is data, such as an ID or the key of a map.
+//!
+//! A chosen difference may be an alias that another record of its class lacks, so the keys that are
+//! not chosen are kept as [`Suspects`], and probed all at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
+use super::aliases::Suspects;
 use super::diff::{Place, Record, Stop, Visitor, hash, is_identifier};
-use super::inspect::{Added, Rule, is_listed};
+use super::inspect::Rule;
+use super::inspection::is_listed;
+use super::survey::Added;
 use super::syntax::{Entry, Value};
 
 /// The offsets of the keys, records and texts that are probed.
@@ -23,6 +29,9 @@ pub(super) struct Shapes<'s, 'a> {
     added: &'s Added<'a>,
     classes: BTreeMap<u64, Class>,
     marks: Marks,
+    suspects: Suspects<'a>,
+    /// The dropped names for which the records that lack the name are marked.
+    moved: BTreeSet<&'a [u8]>,
     /// The number of features that may still be looked up.
     work_left: usize,
     /// The number of values of features that may still be stored.
@@ -72,18 +81,22 @@ impl<'s, 'a> Shapes<'s, 'a> {
             added,
             classes: BTreeMap::new(),
             marks: Marks::new(),
+            suspects: Suspects::default(),
+            moved: BTreeSet::new(),
             work_left: document.bytes.len().saturating_mul(WORK_PER_BYTE).saturating_add(FREE_WORK),
             room: MAX_VALUES,
         }
     }
 
-    pub(super) fn into_marks(mut self) -> Marks {
+    /// Returns the differences to probe one by one, and the remaining keys that may be aliases.
+    pub(super) fn finish(mut self) -> (Marks, Suspects<'a>) {
         for (feature, firsts) in self.classes.into_values().flat_map(|class| class.features) {
             if feature.telling_counts().contains(&firsts.len()) {
                 self.marks.extend(firsts.into_values());
             }
         }
-        self.marks
+        self.suspects.exclude(&mut self.marks);
+        (self.marks, self.suspects)
     }
 
     fn note_entry(
@@ -95,7 +108,9 @@ impl<'s, 'a> Shapes<'s, 'a> {
         let Difference { record, entry, twin, is_added } = difference;
         // The keys of a map, which this build may spell differently, form a single class.
         let field = |it: Entry<'a>| record.may_be_field(it).then(|| it.name());
-        let class = hash((is_added, field(entry), twin.map(field)));
+        // A type may omit an empty value, which says nothing about other values of the field.
+        let is_omitted = twin.is_none() && entry.value.is_empty();
+        let class = hash((is_added, is_omitted, field(entry), twin.map(field)));
         let mut features = vec![(Feature::Name, hash(entry.name()))];
         if self.rule == Rule::Renamed {
             let added = record.added.iter().take(MAX_NAMES + 1);
@@ -171,11 +186,17 @@ impl<'a> Visitor<'a> for Shapes<'_, 'a> {
         }
         let entry = place.entry;
         let moved_to = self.added.get(entry.name()).filter(|_| self.rule == Rule::Renamed);
-        self.marks.extend(moved_to.map(|(other, _)| other.start));
+        if let Some(others) = moved_to.filter(|_| self.moved.insert(entry.name())) {
+            self.marks.extend(others.iter().map(|(other, _)| other.start));
+        }
         if self.rule != Rule::Renamed || !record.added.is_empty() || moved_to.is_some() {
             let twin = record.added_by_value.get(entry.value.bytes).copied();
             let difference = Difference { record, entry, twin, is_added: false };
             self.note_entry(entry.key.start, difference, ancestors)?;
+            let may_be_alias = place.may_be_field && !record.added.is_empty();
+            if may_be_alias && twin.is_none() && !entry.value.is_empty() {
+                self.suspects.insert(record, entry.key);
+            }
         }
         Ok(true)
     }

@@ -1,0 +1,225 @@
+//! Probes the marked differences, and decides whether they violate a rule.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::diff::{Place, Record, Stop, Visitor};
+use super::inspect::{Finding, MAX_PATHS, Rule};
+use super::probe::{Probes, Reading, name_of, text_of};
+use super::shapes::Marks;
+use super::survey::{Added, MAX_MOVES};
+use super::syntax::Value;
+
+pub(super) struct Inspection<'a> {
+    rule: Rule,
+    ignored: &'a [String],
+    probes: Probes<'a>,
+    added: Added<'a>,
+    marks: &'a Marks,
+    /// The paths of unknown fields, whose content needs no inspection.
+    unknown: BTreeSet<u64>,
+    /// The paths of fields that this build writes, but does not read.
+    computed: BTreeSet<u64>,
+    /// The first missing field of each probed record, by the offset of the record.
+    missing: BTreeMap<usize, Option<String>>,
+    /// Whether each probed ancestor belongs to a map, by the offset of its key.
+    in_map: BTreeMap<usize, bool>,
+    pub(super) finding: Option<Finding>,
+}
+
+impl<'a> Visitor<'a> for Inspection<'a> {
+    fn record(&mut self, record: &Record<'a>, _: &[Place<'a>]) -> Result<(), Stop> {
+        if self.rule == Rule::UnknownOrMissing && self.marks.contains(&record.value.start) {
+            if let Some(name) = self.missing_in(record)? {
+                self.finding = Some(Finding::Missing(name));
+                return Err(Stop::Decided);
+            }
+        }
+        Ok(())
+    }
+
+    fn dropped(
+        &mut self,
+        record: &Record<'a>,
+        place: Place<'a>,
+        ancestors: &[Place<'a>],
+    ) -> Result<bool, Stop> {
+        if self.is_computed(ancestors) || is_listed(self.ignored, place, ancestors) {
+            return Ok(false);
+        }
+        if self.marks.contains(&place.entry.key.start) {
+            self.unknown.remove(&place.path);
+            if self.rule == Rule::Renamed {
+                self.check_renamed(record, place, ancestors)?;
+            } else {
+                self.check_unknown(record, place, ancestors)?;
+            }
+        }
+        Ok(!self.unknown.contains(&place.path))
+    }
+
+    fn changed(
+        &mut self,
+        read: Value<'a>,
+        _: Value<'a>,
+        ancestors: &[Place<'a>],
+    ) -> Result<(), Stop> {
+        if self.marks.contains(&read.start)
+            && !self.is_computed(ancestors)
+            && self.probes.is_unknown_variant(read)?
+        {
+            self.report_variant(read, ancestors)?;
+        }
+        Ok(())
+    }
+}
+
+impl<'a> Inspection<'a> {
+    pub(super) fn new(
+        rule: Rule,
+        ignored: &'a [String],
+        probes: Probes<'a>,
+        added: Added<'a>,
+        marks: &'a Marks,
+    ) -> Self {
+        Self {
+            rule,
+            ignored,
+            probes,
+            added,
+            marks,
+            unknown: BTreeSet::new(),
+            computed: BTreeSet::new(),
+            missing: BTreeMap::new(),
+            in_map: BTreeMap::new(),
+            finding: None,
+        }
+    }
+
+    fn is_computed(&self, ancestors: &[Place<'a>]) -> bool {
+        let is_computed = |it: &Place<'_>| it.is_written && self.computed.contains(&it.path);
+        !self.computed.is_empty() && ancestors.iter().any(is_computed)
+    }
+
+    fn check_unknown(
+        &mut self,
+        record: &Record<'a>,
+        place: Place<'a>,
+        ancestors: &[Place<'a>],
+    ) -> Result<(), Stop> {
+        if let Some(path) = self.unknown_path(place, ancestors)? {
+            return self.report(path);
+        }
+        let may_be_variant = !record.added.is_empty() && !self.unknown.contains(&place.path);
+        if may_be_variant && self.probes.has_unknown_key(place)? {
+            return self.report_variant(place.entry.key, ancestors);
+        }
+        Ok(())
+    }
+
+    /// Reports an unknown variant, unless `ignore` lists the variant or its field.
+    fn report_variant(&mut self, name: Value<'a>, ancestors: &[Place<'a>]) -> Result<(), Stop> {
+        let Some(parent) = self.parent_path(ancestors)? else { return Ok(()) };
+        let path = format!("{parent}{}", text_of(name));
+        let is_listed =
+            |listed: &String| *listed == path || parent.strip_suffix('.') == Some(listed);
+        if self.ignored.iter().any(is_listed) { Ok(()) } else { self.report(path) }
+    }
+
+    fn report(&mut self, path: String) -> Result<(), Stop> {
+        let finding = self.finding.get_or_insert(Finding::Unknown(BTreeSet::new()));
+        let Finding::Unknown(paths) = finding else { return Err(Stop::Decided) };
+        paths.insert(path);
+        if paths.len() < MAX_PATHS { Ok(()) } else { Err(Stop::Decided) }
+    }
+
+    /// Refuses an unknown field if its record lacks a field, or if another record lacks its name.
+    fn check_renamed(
+        &mut self,
+        record: &Record<'a>,
+        place: Place<'a>,
+        ancestors: &[Place<'a>],
+    ) -> Result<(), Stop> {
+        let Some(unknown) = self.unknown_path(place, ancestors)? else { return Ok(()) };
+        if let Some(missing) = self.missing_in(record)? {
+            self.finding = Some(Finding::Renamed { unknown, missing });
+            return Err(Stop::Decided);
+        }
+        // The records are removed, because their probes concern every field of this name.
+        let others = self.added.remove(place.entry.name()).unwrap_or_default();
+        for &(other, added) in &others {
+            if self.probes.is_missing(other, added)? {
+                self.finding = Some(Finding::Renamed { unknown, missing: name_of(added) });
+                return Err(Stop::Decided);
+            }
+        }
+        if others.len() > MAX_MOVES {
+            self.finding = Some(Finding::MaybeMoved(unknown));
+            return Err(Stop::Decided);
+        }
+        Ok(())
+    }
+
+    fn missing_in(&mut self, record: &Record<'a>) -> Result<Option<String>, Stop> {
+        if let Some(known) = self.missing.get(&record.value.start) {
+            return Ok(known.clone());
+        }
+        let mut missing = None;
+        for added in &record.added {
+            if self.probes.is_missing(record.value, *added)? {
+                missing = Some(name_of(*added));
+                break;
+            }
+        }
+        if !record.added.is_empty() {
+            self.missing.insert(record.value.start, missing.clone());
+        }
+        Ok(missing)
+    }
+
+    /// Returns the path of an entry that the type neither reads nor ignores.
+    fn unknown_path(
+        &mut self,
+        place: Place<'a>,
+        ancestors: &[Place<'a>],
+    ) -> Result<Option<String>, Stop> {
+        let Reading::Unread(mut path) = self.probes.reading(place)? else { return Ok(None) };
+        self.unknown.insert(place.path);
+        if path.is_none() {
+            path = self.parent_path(ancestors)?.map(|parent| parent + &name_of(place.entry));
+        }
+        Ok(path.filter(|path| !self.ignored.contains(path)))
+    }
+
+    /// Returns the names of the fields among the ancestors, each followed by a dot. The keys of
+    /// maps are no part of a path. Returns `None` if the type does not read an ancestor.
+    fn parent_path(&mut self, ancestors: &[Place<'a>]) -> Result<Option<String>, Stop> {
+        let mut path = String::new();
+        for place in ancestors {
+            let is_in_map = match self.in_map.get(&place.entry.key.start) {
+                Some(is_in_map) => *is_in_map,
+                None if matches!(self.probes.reading(*place)?, Reading::Read) => {
+                    self.probes.is_in_map(*place)?
+                }
+                None => {
+                    self.computed.extend(place.is_written.then_some(place.path));
+                    return Ok(None);
+                }
+            };
+            self.in_map.insert(place.entry.key.start, is_in_map);
+            if !is_in_map {
+                path = format!("{path}{}.", name_of(place.entry));
+            }
+        }
+        Ok(Some(path))
+    }
+}
+
+/// Returns whether `ignore` lists the keys that lead to an entry.
+pub(super) fn is_listed(ignored: &[String], place: Place<'_>, ancestors: &[Place<'_>]) -> bool {
+    ignored.iter().any(|path| {
+        let mut parents = ancestors.iter().map(|parent| parent.entry.name());
+        let rest = parents
+            .try_fold(path.as_bytes(), |rest, name| rest.strip_prefix(name)?.strip_prefix(b"."));
+        rest == Some(place.entry.name())
+    })
+}
