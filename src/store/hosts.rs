@@ -3,6 +3,8 @@
 //! A store is *superseded* for a kind once one of its hosts has found the kind running in another
 //! store. Each change of that status adds a numbered record, and no record is ever removed, so the
 //! store is superseded while the number of records is odd. Concurrent hosts write the same record.
+//!
+//! A file also records whether a kind has run or written in it, and which other files it has met.
 
 use std::sync::Arc;
 
@@ -55,7 +57,38 @@ impl Store {
 
     /// Returns whether a kind is recorded to have run in this file. Blocks briefly.
     pub(crate) fn has_recorded_run(&self, kind: &str) -> Result<bool, StoreError> {
-        Ok(self.backend().about(&StoredLayout::name(run_record(kind).hash))?.is_some())
+        self.has_record(&run_record(kind))
+    }
+
+    /// Queues the record that a kind has data in this file. Returns `false` if the queue is full.
+    pub(crate) fn try_record_data(&self, kind: &str) -> bool {
+        self.try_write(WriteOp::AddLayout(data_record(kind)))
+    }
+
+    /// Returns whether a kind is recorded to have written to this file. Blocks briefly.
+    pub(crate) fn has_recorded_data(&self, kind: &str) -> Result<bool, StoreError> {
+        self.has_record(&data_record(kind))
+    }
+
+    /// Queues the record that this file has met the file `other` while it was superseded. Returns
+    /// `false` if the queue is full.
+    pub(crate) fn try_record_meeting(&self, kind: &str, other: u128, generation: u64) -> bool {
+        self.try_write(WriteOp::AddLayout(meeting_record(kind, other, generation)))
+    }
+
+    /// Returns whether this file has met the file `other` while it was superseded. Blocks briefly.
+    pub(crate) fn has_met(
+        &self,
+        kind: &str,
+        other: u128,
+        generation: u64,
+    ) -> Result<bool, StoreError> {
+        self.has_record(&meeting_record(kind, other, generation))
+    }
+
+    /// Returns how often a kind has been reclaimed. Blocks briefly.
+    pub(crate) fn generation(&self, kind: &str) -> Result<u64, StoreError> {
+        Ok(self.count_records_now(kind)? / 2)
     }
 
     pub(crate) async fn is_superseded(&self, kind: &str) -> Result<bool, StoreError> {
@@ -105,6 +138,10 @@ impl Store {
         Ok(count)
     }
 
+    fn has_record(&self, record: &StoredLayout) -> Result<bool, StoreError> {
+        Ok(self.backend().about(&StoredLayout::name(record.hash))?.is_some())
+    }
+
     fn count_records_now(&self, kind: &str) -> Result<u64, StoreError> {
         let mut count = 0;
         while self.backend().about_once(&record_name(kind, count))?.is_some() {
@@ -116,6 +153,14 @@ impl Store {
 
 fn run_record(kind: &str) -> StoredLayout {
     as_layout(format!("hosted here {kind}"))
+}
+
+fn data_record(kind: &str) -> StoredLayout {
+    as_layout(format!("written here {kind}"))
+}
+
+fn meeting_record(kind: &str, other: u128, generation: u64) -> StoredLayout {
+    as_layout(format!("met file {other:032x} {generation} {kind}"))
 }
 
 fn record(kind: &str, number: u64) -> StoredLayout {

@@ -264,10 +264,10 @@ impl Store {
     /// All data in the file is read and verified. After a crash, opening takes a few seconds per
     /// GB.
     ///
-    /// The log records each new store. If the program starts before the store's disk is mounted,
-    /// this method creates an empty store in the mount point. To prevent that, pass a symbolic link
-    /// to the file, because this method refuses a dangling link. For the first start, create an
-    /// empty file at the link's target.
+    /// A missing file may be on a disk that is not mounted yet. This method therefore creates no
+    /// directories, refuses a dangling symbolic link, and on Linux creates no file beneath a mount
+    /// point of `/etc/fstab` that is not mounted. If something else mounts the disk, keep the store
+    /// in a subdirectory, because an empty mount point looks like a first start.
     ///
     /// # Compaction
     ///

@@ -502,7 +502,8 @@ codes! {
     ///
     /// Remedy: Use the same `shards` and the same database everywhere. To return to a refused
     /// store, stop the hosts of both stores, and run `tellwire store reclaim STORE KIND`. If a node
-    /// has lost its file, restore the file, or stop all members to start empty.
+    /// has lost its file, mount its disk or restore the file, or reclaim the new file to start
+    /// empty.
     EntityHostMismatch "entity.host_mismatch" "entity host is configured differently from the others",
 
     /// Another cluster uses the store.

@@ -82,12 +82,13 @@ pub enum EntitiesError {
         /// The name of the kind.
         kind: String,
     },
-    /// The kind runs in another store, or did so when a host of this store last met another host.
-    /// The refusal lasts until [`Store::reclaim_kind`](crate::Store::reclaim_kind) is called.
+    /// The kind runs in another store, or the cluster or this store remembers that it did. The
+    /// refusal lasts until [`Store::reclaim_kind`](crate::Store::reclaim_kind) is called.
     #[error(
-        "entity kind `{kind}` runs or has run in another store than this node's; to keep the other \
-         store, use it here too or stop hosting the kind here; to return to this store, stop the \
-         hosts of both and run `tellwire store reclaim STORE {kind}`; both stores keep their states"
+        "entity kind `{kind}` runs or has run in another store than this node's; check that the \
+         store's disk is mounted, and that no other node hosts the kind in another store; to \
+         choose a store that is refused, stop the hosts of both and run `tellwire store reclaim \
+         STORE {kind}`; both stores keep their states"
     )]
     SecondHost {
         /// The name of the kind.

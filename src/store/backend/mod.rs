@@ -93,7 +93,8 @@ pub(crate) trait Backend:
         false
     }
 
-    /// Returns whether the store holds states of this kind that no other process can read.
+    /// Returns whether the store holds states or stored messages of this kind that no other process
+    /// can read.
     fn has_local_states(&self, _kind: &str) -> bool {
         false
     }

@@ -67,6 +67,23 @@ async fn node_with_seeds_must_declare_itself_the_only_host() {
 }
 
 #[tokio::test]
+async fn members_file_refuses_a_start_without_the_disk() {
+    let folder = tempfile::tempdir().unwrap();
+    let [mounted, unmounted, _] = files(folder.path());
+    let builder = || on_loopback().single_node().members_file(folder.path().join("members"));
+    let refusal = Err(EntitiesError::SecondHost { kind: "account".to_owned() });
+    for (store, expected) in [(&mounted, Ok(500)), (&unmounted, refusal), (&mounted, Ok(1000))] {
+        let node = builder().start().await.unwrap();
+        let balance = match host(&node, store, Role::OnlyHost) {
+            Ok(_accounts) => Ok(add(&node, 500).await.unwrap()),
+            Err(error) => Err(error),
+        };
+        assert_eq!(balance, expected);
+        node.shutdown(WAIT).await;
+    }
+}
+
+#[tokio::test]
 async fn single_node_serves_its_file_to_clients_and_members() {
     let folder = tempfile::tempdir().unwrap();
     let [store, ..] = files(folder.path());
@@ -159,30 +176,19 @@ async fn check_loser_is_refused_until_reclaimed(first: &Store, second: &Store) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn file_with_states_is_refused_until_it_is_reclaimed() {
-    let folder = tempfile::tempdir().unwrap();
-    let [first, second, _] = files(folder.path());
-    check_loser_is_refused_until_reclaimed(&first, &second).await;
-}
-
-#[tokio::test(start_paused = true)]
 async fn second_database_is_refused_until_it_is_reclaimed() {
     let [first, second] = [(); 2].map(|()| SimulatedDatabase::new().connect());
     check_loser_is_refused_until_reclaimed(&first.store(), &second.store()).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn store_with_states_is_not_superseded_by_an_empty_store() {
-    let folder = tempfile::tempdir().unwrap();
-    let [file, empty_file, _] = files(folder.path());
-    let [database, empty_database] = [(); 2].map(|()| SimulatedDatabase::new().connect().store());
-    for (rightful, mistaken) in [(file, empty_file), (database, empty_database)] {
-        assert_eq!(run(2, &rightful, 500).await, Ok(500));
-        meet(&mistaken, &rightful).await;
-        assert_eq!(run(2, &rightful, 0).await, Ok(500));
-        meet(&rightful, &mistaken).await;
-        assert!(matches!(run(2, &mistaken, 0).await, Err(EntitiesError::SecondHost { .. })));
-    }
+async fn database_with_states_is_not_superseded_by_an_empty_database() {
+    let [rightful, mistaken] = [(); 2].map(|()| SimulatedDatabase::new().connect().store());
+    assert_eq!(run(2, &rightful, 500).await, Ok(500));
+    meet(&mistaken, &rightful).await;
+    assert_eq!(run(2, &rightful, 0).await, Ok(500));
+    meet(&rightful, &mistaken).await;
+    assert!(matches!(run(2, &mistaken, 0).await, Err(EntitiesError::SecondHost { .. })));
 }
 
 #[tokio::test(start_paused = true)]

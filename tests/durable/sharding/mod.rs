@@ -19,6 +19,7 @@ mod rebalancing;
 mod remembered;
 mod rolling_updates;
 mod simulation;
+mod start_orders;
 mod watches;
 
 use std::collections::HashMap;

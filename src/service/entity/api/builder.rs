@@ -258,7 +258,8 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     ///
     /// A second host runs no entities. Its `start` fails with [`EntitiesError::SecondHost`] if it
     /// already knows of the first host, or has met that host in an earlier run. To make such a node
-    /// the host, stop the first host and call [`Store::reclaim_kind`].
+    /// the host, stop the first host and call [`Store::reclaim_kind`]. If the files of both hosts
+    /// have data, both hosts are refused until one file is reclaimed.
     pub fn only_host(mut self) -> Self {
         self.options.is_only_host = true;
         self

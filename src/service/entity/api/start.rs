@@ -194,10 +194,10 @@ impl KindOptions {
         let core = Arc::clone(self.node.core());
         let full_path = path.at(core.address())?;
         let eligibility = self.store.as_ref().and_then(|store| {
-            Eligibility::new(core.address(), &kinds.cluster, store, self.is_only_host)
+            Eligibility::new(kind, core.address(), &kinds.cluster, store, self.is_only_host)
         });
         if let Some(eligibility) = &eligibility {
-            eligibility.check(kind)?;
+            eligibility.check(&core, kind)?;
         }
         let lease =
             self.store.as_ref().filter(|store| store.capabilities().is_shared).map(Store::leases);

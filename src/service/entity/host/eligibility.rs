@@ -9,23 +9,31 @@
 //!   records that, and all its hosts are refused until an operator
 //!   [reclaims](Store::reclaim_kind) the kind. The states in the store stay as they are.
 //!
-//! A store that has held the kind is not superseded by a store that was empty when its host
-//! started. That host is probably a mistake, and must not stop the rightful host for good.
+//! Between two files, their [claims](super::file_claims) decide which is superseded. Otherwise, a
+//! store that has held the kind is not superseded by a store that was empty when its host started.
+//! That host is probably a mistake, and must not stop the rightful host for good.
+//!
+//! A copy of a file has the ID of the original. The host of a file therefore waits while another
+//! process hosts the same ID. If that process turns out to be alive, the file is superseded.
 
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
+use super::file_claims::{Activity, Claimant, is_claimed};
 use super::kind::Kind;
 use crate::address::Address;
 use crate::diagnostic::Code;
+use crate::node::clock::now;
 use crate::node::cluster::Cluster;
+use crate::node::core::Core;
 use crate::service::entity::error::EntitiesError;
 use crate::service::entity::routing::routing_table::Established;
+use crate::sharding::View;
 use crate::store::Store;
 
 /// Whether a node may host a kind in its store.
@@ -37,9 +45,9 @@ pub(crate) struct Eligibility {
     status: Mutex<Status>,
     /// Whether the store had states or stored messages of the kind when this host started.
     had_data: OnceLock<bool>,
-    /// Whether the store is a file in which the kind has run.
-    has_run: AtomicBool,
-    has_recorded_run: AtomicBool,
+    /// `None` for a database.
+    claimant: Option<Claimant>,
+    twin: Mutex<Twin>,
     /// Notified when the status of a database becomes [`Status::Unrecorded`].
     unrecorded: Notify,
     has_warned: AtomicBool,
@@ -56,9 +64,19 @@ enum Status {
     Superseded,
 }
 
+/// Another process that hosts a file with the same ID, and precedes this host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Twin {
+    None,
+    /// The process has either a copy of the file, or has ended without being noticed yet.
+    ReachableSince(Instant),
+    Unreachable,
+}
+
 impl Eligibility {
-    /// Returns `None` if the store does not outlive the process.
+    /// Returns `None` if the store does not outlive the process. Blocks briefly.
     pub(crate) fn new(
+        kind: &Kind,
         node: &Address,
         cluster: &Cluster,
         store: &Store,
@@ -71,8 +89,8 @@ impl Eligibility {
             is_only_host,
             status: Mutex::new(Status::Unknown),
             had_data: OnceLock::new(),
-            has_run: AtomicBool::new(false),
-            has_recorded_run: AtomicBool::new(false),
+            claimant: store.is_file().then(|| Claimant::new(&kind.name, store, is_only_host)),
+            twin: Mutex::new(Twin::None),
             unrecorded: Notify::new(),
             has_warned: AtomicBool::new(false),
         })
@@ -80,17 +98,14 @@ impl Eligibility {
 
     /// Reads the store's records, and fails if the node is already known to be unfit as a host of
     /// the kind. Blocks briefly.
-    pub(crate) fn check(&self, kind: &Kind) -> Result<(), EntitiesError> {
+    pub(crate) fn check(&self, core: &Arc<Core>, kind: &Kind) -> Result<(), EntitiesError> {
         // A file that cannot be read also fails every activation, and a database is asked again.
         if let Ok(is_superseded) = self.store.is_superseded_now(&kind.name) {
             self.learn(is_superseded);
         }
-        if self.store.is_file() {
-            let is_recorded = self.store.has_recorded_run(&kind.name).unwrap_or(false);
-            let has_run = is_recorded || self.store.backend().has_local_states(&kind.name);
-            self.has_run.store(has_run, Ordering::Relaxed);
-            // A host that is not declared is usually alone, and then has no use for the record.
-            self.has_recorded_run.store(is_recorded || !self.is_only_host, Ordering::Relaxed);
+        if let Some(claimant) = self.claimant.as_ref().filter(|_| self.is_superseded()) {
+            claimant.record_meetings(kind);
+            claimant.publish(core, kind, &View::default(), Activity::Stopped);
         }
         match self.refusal(&kind.name) {
             // In an in-process network, the other nodes may be about to receive the same store.
@@ -99,9 +114,12 @@ impl Eligibility {
             None => {}
         }
         // A database records the meeting in the background, which needs a started host.
-        if self.store.is_file() && self.has_lost(kind) {
-            self.notice_other_store(kind);
-            return Err(EntitiesError::SecondHost { kind: kind.name.to_string() });
+        if let Some(claimant) = &self.claimant {
+            self.notice_other_store(kind, &View::default());
+            // A program that exits on the error could not tell the other file's host of its data.
+            if self.is_superseded() && !claimant.has_data() || self.has_lost(kind) {
+                return Err(EntitiesError::SecondHost { kind: kind.name.to_string() });
+            }
         }
         self.store.add_host(&self.node);
         Ok(())
@@ -126,12 +144,13 @@ impl Eligibility {
         self.had_data.get() == Some(&true)
     }
 
-    /// Records that the kind runs in this store, if that is a file.
-    pub(crate) fn notice_shards(&self, kind: &str) {
-        if self.store.is_file() && !self.has_recorded_run.load(Ordering::Relaxed) {
-            self.has_run.store(true, Ordering::Relaxed);
-            self.has_recorded_run.store(self.store.try_record_run(kind), Ordering::Relaxed);
-        }
+    /// Returns the file, unless the store is a database.
+    pub(super) fn claimant(&self) -> Option<&Claimant> {
+        self.claimant.as_ref()
+    }
+
+    pub(super) fn is_superseded(&self) -> bool {
+        matches!(self.status(), Status::Unrecorded | Status::Superseded)
     }
 
     /// Returns whether the store is known not to be superseded. Repeats the read of
@@ -147,7 +166,7 @@ impl Eligibility {
 
     /// Returns the reason why the node must not host the kind, if any.
     pub(crate) fn refusal(&self, kind: &str) -> Option<EntitiesError> {
-        if matches!(self.status(), Status::Unrecorded | Status::Superseded) {
+        if self.is_superseded() {
             Some(EntitiesError::SecondHost { kind: kind.to_owned() })
         } else {
             self.lacks_declaration().then(|| EntitiesError::NotOnlyHost { kind: kind.to_owned() })
@@ -163,19 +182,30 @@ impl Eligibility {
         false
     }
 
-    /// Supersedes the store if the kind runs in another store.
+    /// Supersedes the store if the kind runs in another store, or has data in another file.
     ///
     /// Locks the routes, so the caller must not have locked the kind's hosting state.
-    pub(crate) fn notice_other_store(&self, kind: &Kind) {
-        let is_usable = matches!(self.status(), Status::Unknown | Status::Current);
-        if is_usable && self.has_lost(kind) && !self.has_precedence(kind) {
+    pub(crate) fn notice_other_store(&self, kind: &Kind, view: &View) {
+        let has_live_twin = self.look_for_twin(kind);
+        let must_stop = || {
+            has_live_twin
+                || self.claimant().is_some_and(|claimant| claimant.must_stop(kind, view))
+                || self.has_lost(kind) && !self.has_precedence(kind)
+        };
+        if !self.is_superseded() && must_stop() {
             *self.status.lock() = Status::Unrecorded;
             self.unrecorded.notify_one();
         }
-        let needs_record = self.status() == Status::Unrecorded && self.store.is_file();
-        if needs_record && self.store.try_supersede(&kind.name) {
+        let Some(claimant) = self.claimant().filter(|_| self.is_superseded()) else { return };
+        claimant.record_meetings(kind);
+        if self.status() == Status::Unrecorded && self.store.try_supersede(&kind.name) {
             *self.status.lock() = Status::Superseded;
         }
+    }
+
+    /// Returns whether this host has to wait for another process that hosts a file with its ID.
+    pub(super) fn has_twin(&self) -> bool {
+        *self.twin.lock() != Twin::None
     }
 
     /// Waits until this host has met another store, which its database has to record.
@@ -183,17 +213,39 @@ impl Eligibility {
         self.unrecorded.notified().await;
     }
 
+    /// Returns whether a twin has been reachable for so long that it must have another file.
+    fn look_for_twin(&self, kind: &Kind) -> bool {
+        if !self.store.is_file() || self.store.has_other_host(&self.node) {
+            return false;
+        }
+        let routes = kind.router.routes.read();
+        let mut twin = self.twin.lock();
+        *twin = match (routes.preceding_host(&self.node, self.store.id()), *twin) {
+            (None, _) => Twin::None,
+            (Some(host), _) if host.is_lost() => Twin::Unreachable,
+            (Some(_), known @ Twin::ReachableSince(_)) => known,
+            (Some(_), _) => Twin::ReachableSince(now()),
+        };
+        let limit = self.cluster.detection_time().saturating_add(TWIN_MARGIN);
+        matches!(*twin, Twin::ReachableSince(since) if now().duration_since(since) > limit)
+    }
+
+    /// Returns whether the kind runs in another store, unless claims decide between the stores.
     fn has_lost(&self, kind: &Kind) -> bool {
         let id = self.store.id();
         // After two clusters have merged, the host of any other file is about to withdraw.
         let is_selected = self.store.is_file() && kind.router.store_in_use() == Some(id);
-        !is_selected && kind.router.routes.read().runs_only_in_other_store(&self.node, id)
+        if is_selected || !kind.router.routes.read().runs_only_in_other_store(&self.node, id) {
+            return false;
+        }
+        let running = kind.router.routes.read().offer();
+        !(self.store.is_file() && running.is_some_and(|offer| is_claimed(kind, offer.store)))
     }
 
     /// Returns whether this store may have held the kind before the store in which the kind runs.
     fn has_precedence(&self, kind: &Kind) -> bool {
         let may_have_data = self.had_data.get().copied().unwrap_or(!self.store.is_file());
-        (may_have_data || self.has_run.load(Ordering::Relaxed))
+        (may_have_data || self.claimant().is_some_and(Claimant::has_run))
             && kind.property().is_none_or(|Established(store)| store == self.store.id())
     }
 
@@ -217,5 +269,8 @@ impl Eligibility {
 }
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How much longer than expected the detection of a twin's crash may take.
+const TWIN_MARGIN: Duration = Duration::from_secs(10);
 
 const IN_PROCESS_SCHEME: &str = "mem";

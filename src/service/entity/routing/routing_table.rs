@@ -84,7 +84,7 @@ impl HostRoute {
         self.remote.is_unreachable() || self.is_lost()
     }
 
-    fn is_lost(&self) -> bool {
+    pub(crate) fn is_lost(&self) -> bool {
         self.is_lost.load(Ordering::Relaxed)
     }
 }
@@ -216,6 +216,17 @@ impl RoutingTable {
     pub(crate) fn hosts_with(&self, store: u128) -> impl Iterator<Item = &UniqueAddress> {
         let hosts = self.hosts.values().filter(move |host| host.status.store == store);
         hosts.map(|host| &host.route.node)
+    }
+
+    /// Returns another host with this store that precedes the local host. Hosts with shards come
+    /// first, and then the lowest address.
+    pub(crate) fn preceding_host(&self, local: &Address, store: u128) -> Option<&HostRoute> {
+        let is_empty = |host: &Host| host.status.shards.is_empty();
+        let local_rank = (self.hosts.get(local).is_none_or(is_empty), local.as_str());
+        let hosts = self.hosts.iter().filter(|(_, host)| host.status.store == store);
+        let ranked = hosts.map(|(node, host)| ((is_empty(host), node.as_str()), host));
+        let (rank, first) = ranked.min_by_key(|(rank, _)| *rank)?;
+        (rank < local_rank && first.route.node.address() != local).then_some(&*first.route)
     }
 
     /// Returns whether another host continues to run the kind, even if that host cannot take over

@@ -24,12 +24,13 @@ use redb::backends::InMemoryBackend;
 use redb::{Database, DatabaseError, ReadableTable, StorageBackend, WriteTransaction};
 
 use super::integrity::{CHECKSUM_MISMATCH, FileImage, is_falling_back};
-use super::io::disk::{Disk, PAGE_SIZE, fsync_parent, with_suffix};
+use super::io::disk::{Disk, PAGE_SIZE, with_suffix};
 use super::io::guard::{Guard, GuardedFile};
 use super::io::mount::Mount;
 use super::io::read_only::ReadOnlyDisk;
+use super::io::unmounted::missing_mount;
 use crate::deterministic::fill_random;
-use crate::files::private_options;
+use crate::files::{fsync_parent, private_options};
 use crate::store::StoreError;
 use crate::store::identity::{Access, Identity, UNFINISHED_VERSION};
 use crate::store::layouts::Layouts;
@@ -159,6 +160,13 @@ impl RedbBackend {
         let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
         if parent.is_some_and(|parent| !parent.exists()) {
             return Err(self.file_error("the parent directory does not exist"));
+        }
+        if let Some(point) = missing_mount(parent.unwrap_or(Path::new("."))) {
+            return Err(self.file_error(&format!(
+                "no store was created, because /etc/fstab lists a file system at {} that is not \
+                 mounted; mount it, or create an empty file to start a new store without it",
+                point.display()
+            )));
         }
         // The suffix is unlikely to collide with a user's file.
         let temporary = with_suffix(path, ".unfinished");

@@ -181,6 +181,7 @@ impl Backend for RedbBackend {
 
     fn has_local_states(&self, kind: &str) -> bool {
         self.keys(kind, &(0..=u16::MAX), "", 1).is_ok_and(|keys| !keys.is_empty())
+            || self.pending_kinds().is_ok_and(|kinds| kinds.iter().any(|other| **other == *kind))
     }
 }
 

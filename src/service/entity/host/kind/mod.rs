@@ -33,7 +33,7 @@ use crate::service::state::pdu::Entry;
 use crate::service::state::service::StateService;
 use crate::service::takeover::Takeover;
 use crate::sharding::pdu::{EntityAnswer, Order};
-use crate::sharding::{Host, HostStep, Offer};
+use crate::sharding::{Host, HostStep, Offer, View};
 
 /// The state of one entity kind on this node.
 pub(crate) struct Kind {
@@ -196,7 +196,9 @@ impl Kind {
         let mut hosting = self.hosting.lock();
         hosting.reset(local);
         *self.router.runtime.lock() = None;
-        hosting.hosted = None;
+        let hosted = hosting.hosted.take();
+        self.notice_commits(hosted.as_ref());
+        self.publish_claim(core, &hosting, &View::default());
         *self.eligibility.lock() = None;
         self.publish(core, &mut hosting);
     }
@@ -239,6 +241,7 @@ impl Kind {
         let mut hosting = self.hosting.lock();
         hosting.is_closed = true;
         hosting.has_published_shards = false;
+        self.publish_claim(core, &hosting, &View::default());
         self.publish(core, &mut hosting);
         !hosting.machine.stays().is_empty()
     }

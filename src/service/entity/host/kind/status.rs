@@ -8,6 +8,7 @@ use super::{Hosting, Kind, OrphanEntries};
 use crate::address::UniqueAddress;
 use crate::node::clock::now;
 use crate::node::core::Core;
+use crate::service::entity::host::file_claims::CLAIM_PREFIX;
 use crate::service::entity::routing::members::Members;
 use crate::service::entity::routing::routing_table::{
     Database, Established, FileStore, FormerHighestEpoch, HostStatus, KindProperty,
@@ -37,16 +38,17 @@ impl Kind {
         let view = self.view(&local, members);
         let successors: Vec<_> =
             self.router.routes.read().successors(local.address()).cloned().collect();
-        if let Some(eligibility) = self.eligibility() {
-            eligibility.notice_other_store(self);
-        }
+        let replaceable_file = self.eligibility().and_then(|eligibility| {
+            eligibility.notice_other_store(self, &members.view);
+            eligibility.claimant()?.replaceable_file(self, &members.view)
+        });
         let mut hosting = self.hosting.lock();
         if hosting.local != local {
             hosting.rejoin(local.clone());
         }
         hosting.observe_entry(own);
         if view.members.contains_key(&local) {
-            self.select_store(core, &mut hosting);
+            self.select_store(core, &mut hosting, replaceable_file);
         } else if let Some(hosted) = &hosting.hosted {
             let has_shards = !hosting.machine.stays().is_empty() && !hosting.is_closed;
             let states = if has_shards { hosted.runtime.volatile_state_count() } else { 0 };
@@ -66,6 +68,7 @@ impl Kind {
                 host.heard_from(node, shards, steps);
             }
         });
+        self.publish_claim(core, &hosting, &members.view);
         self.publish(core, &mut hosting);
         let runtime = hosting.hosted.as_ref().map(|hosted| Arc::clone(&hosted.runtime));
         drop(hosting);
@@ -167,6 +170,7 @@ impl Kind {
             };
             let keys = [FileStore::KEY, Database::KEY, Established::KEY, FormerHighestEpoch::KEY];
             if keys.contains(&&*entry.key)
+                || entry.key.starts_with(CLAIM_PREFIX)
                 || matches!(entry.content, Content::Removed { .. })
                 || view.members.keys().any(owns_entry)
             {

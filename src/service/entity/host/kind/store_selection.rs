@@ -8,12 +8,14 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::{Hosting, Kind};
+use super::{Hosted, Hosting, Kind};
 use crate::diagnostic::Code;
 use crate::node::core::Core;
 use crate::service::entity::host::diagnostics::{FILE_REPLACED, FILE_UNUSED};
 use crate::service::entity::host::eligibility::Eligibility;
+use crate::service::entity::host::file_claims::Activity;
 use crate::service::entity::routing::routing_table::{Database, Established, FileStore};
+use crate::sharding::View;
 
 impl Kind {
     /// Sets the conditions under which this node is about to host the kind.
@@ -25,8 +27,14 @@ impl Kind {
         self.eligibility.lock().clone()
     }
 
-    /// Offers this node as a host, unless the states are in a store that this node lacks.
-    pub(super) fn select_store(&self, core: &Arc<Core>, hosting: &mut Hosting) {
+    /// Offers this node as a host, unless the states are in a store that this node lacks. The
+    /// local file takes the place of `replaceable_file`.
+    pub(super) fn select_store(
+        self: &Arc<Self>,
+        core: &Arc<Core>,
+        hosting: &mut Hosting,
+        replaceable_file: Option<u128>,
+    ) {
         let Some(hosted) = &hosting.hosted else { return };
         if hosted.has_file && !self.is_synchronized(core, hosting) {
             return;
@@ -34,12 +42,13 @@ impl Kind {
         let local_store = hosted.offer.store;
         let has_shards = !hosting.machine.stays().is_empty();
         let eligibility = self.eligibility();
-        match &eligibility {
-            Some(eligibility) if !eligibility.may_host(&self.name) => {
-                return hosting.machine.withdraw();
-            }
-            Some(eligibility) if has_shards => eligibility.notice_shards(&self.name),
-            _ => {}
+        if eligibility.as_ref().is_some_and(|host| !host.may_host(&self.name) || host.has_twin()) {
+            hosting.machine.withdraw();
+            return self.act_on(core, hosting, |host, _, steps| host.release(steps));
+        }
+        let claimant = eligibility.as_deref().and_then(Eligibility::claimant);
+        if let Some(claimant) = claimant.filter(|_| has_shards) {
+            claimant.notice_shards();
         }
         self.has_used_file.fetch_or(has_shards && hosted.has_file, Ordering::Relaxed);
         let file = self.property::<FileStore>();
@@ -50,20 +59,43 @@ impl Kind {
         if is_established && self.property() != Some(Established(local_store)) {
             self.announce(core, &Established(local_store));
         }
+        let local_file = || FileStore { store: local_store, node: core.address().clone() };
         match selected {
+            Some(_) if selected == replaceable_file => self.announce(core, &local_file()),
             Some(store) if store != local_store && (hosted.has_file || !has_shards) => {
                 hosting.machine.withdraw();
                 self.warn_of_unused_file(hosting, had_file);
             }
-            None if has_shards && hosted.has_file => {
-                self.announce(
-                    core,
-                    &FileStore { store: local_store, node: core.address().clone() },
-                );
-            }
+            None if has_shards && hosted.has_file => self.announce(core, &local_file()),
             None if has_shards && local_store != 0 => self.announce(core, &Database(local_store)),
             _ if !hosted.is_leaving => hosted.offer_to(&mut hosting.machine),
             _ => {}
+        }
+    }
+
+    /// Publishes the claim of the local file, if any.
+    pub(super) fn publish_claim(&self, core: &Arc<Core>, hosting: &Hosting, view: &View) {
+        let Some(eligibility) = self.eligibility() else { return };
+        let Some(claimant) = eligibility.claimant() else { return };
+        let uid = hosting.local.uid().get();
+        let is_refused = eligibility.is_superseded() && hosting.machine.stays().is_empty();
+        let activity = match &hosting.hosted {
+            Some(hosted) if is_refused && hosted.runtime.is_idle() => Activity::Refused(uid),
+            Some(_) => Activity::Running(uid),
+            None => Activity::Stopped,
+        };
+        // In this order, the claim of a refused host includes the host's last commit.
+        self.notice_commits(hosting.hosted.as_ref());
+        claimant.publish(core, self, view, activity);
+    }
+
+    /// Records that the local file has data, if an entity has begun a commit.
+    pub(super) fn notice_commits(&self, hosted: Option<&Hosted>) {
+        let has_committed =
+            |hosted: &Hosted| hosted.runtime.store().is_some_and(|store| store.has_begun_commit());
+        let eligibility = self.eligibility().filter(|_| hosted.is_some_and(has_committed));
+        if let Some(claimant) = eligibility.as_deref().and_then(Eligibility::claimant) {
+            claimant.notice_commit();
         }
     }
 

@@ -36,6 +36,7 @@ pub(crate) struct EntityStore {
     collections: Arc<[DeclaredCollection]>,
     /// Whether a state may have been written since the last round of the index audit.
     has_written_state: AtomicBool,
+    has_begun_commit: AtomicBool,
 }
 
 /// The content of a commit.
@@ -68,6 +69,7 @@ impl EntityStore {
             journals,
             collections: Arc::default(),
             has_written_state: AtomicBool::new(false),
+            has_begun_commit: AtomicBool::new(false),
         }
     }
 
@@ -90,6 +92,11 @@ impl EntityStore {
     /// Returns whether a state may have been written since the last call.
     pub(crate) fn take_has_written_state(&self) -> bool {
         self.has_written_state.swap(false, Ordering::Relaxed)
+    }
+
+    /// Returns whether any commit of this host may have changed the store.
+    pub(crate) fn has_begun_commit(&self) -> bool {
+        self.has_begun_commit.load(Ordering::Relaxed)
     }
 
     pub(crate) fn journal(&self, event_type: TypeId) -> Option<&Emitter> {
@@ -237,6 +244,9 @@ impl EntityStore {
         commit: &Commit<'_>,
     ) -> Result<(), PersistError> {
         self.check_event_types(core, commit.ops).await?;
+        if !self.has_begun_commit() && (commit.state.is_some() || !commit.ops.is_empty()) {
+            self.has_begun_commit.store(true, Ordering::Relaxed);
+        }
         if commit.entries.is_some() {
             self.has_written_state.store(true, Ordering::Relaxed);
         }

@@ -4,4 +4,5 @@ pub(crate) mod disk;
 pub(crate) mod guard;
 pub(crate) mod mount;
 pub(crate) mod read_only;
+pub(crate) mod unmounted;
 mod verified;

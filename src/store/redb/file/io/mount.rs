@@ -11,6 +11,8 @@ use redb::StorageBackend;
 
 use super::disk::{PAGE_SIZE, read_with_retry};
 #[cfg(target_os = "linux")]
+use super::unmounted::unescape;
+#[cfg(target_os = "linux")]
 use crate::store::clock;
 
 /// Identifies a file system mount. A field is 0 if the operating system does not provide the value.
@@ -106,12 +108,7 @@ fn find_mount<'a>(mounts: &'a str, path: &Path) -> Option<(&'a str, &'a str)> {
         let (fields, fs_type) = line.split_once(" - ")?;
         let mut fields = fields.split(' ').skip(2);
         let device = fields.next()?;
-        let mount_point = fields.nth(1)?;
-        let mount_point = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")]
-            .iter()
-            .fold(mount_point.to_owned(), |unescaped, (escape, character)| {
-                unescaped.replace(escape, character)
-            });
+        let mount_point = unescape(fields.nth(1)?);
         path.starts_with(&mount_point)
             .then_some((mount_point.len(), (device, fs_type.split(' ').next()?)))
     });
