@@ -73,7 +73,8 @@ pub(crate) use self::op::{
     new_follower_marker, snapshot_follower, snapshot_name,
 };
 pub(crate) use self::position::{
-    Gaps, Position, StoredPosition, eq_ignoring_term, key_without_term, was_handled,
+    Gaps, Position, SHARED_PREFIX, StoredPosition, eq_ignoring_term, key_without_term, retry_key,
+    was_handled,
 };
 pub use self::record::Retention;
 pub(crate) use self::record::{

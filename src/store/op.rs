@@ -73,8 +73,7 @@ pub(crate) enum WriteOp {
         key: Arc<str>,
         time: u64,
         number: u64,
-        /// The earlier records that the actor is not known to have handled. A shared store does not
-        /// store gaps.
+        /// The earlier records that the actor is not known to have handled.
         gaps: Gaps,
         is_first: bool,
         previous_committed: u64,

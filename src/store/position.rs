@@ -9,6 +9,8 @@
 //! when the actor is forgotten. The parked records are then delivered again, and the gaps prevent
 //! them from counting as handled.
 
+use std::sync::Arc;
+
 use super::RecordStamp;
 
 /// The progress of an actor within a term.
@@ -20,11 +22,13 @@ pub(crate) struct Position {
     pub(crate) gaps: Gaps,
 }
 
-/// The stored position of an actor, without its gaps.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// The stored position of an actor.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct StoredPosition {
     /// The last handled record of the requested term, or [`RecordStamp::NONE`].
     pub(crate) last: RecordStamp,
+    /// The gaps before `last`.
+    pub(crate) gaps: Gaps,
     /// The number of the last record handled in any term, if that position is exact.
     pub(crate) exact: Option<u64>,
 }
@@ -38,14 +42,19 @@ impl Position {
         Self { last, gaps: Gaps::new() }
     }
 
+    /// Creates a position in which only `record` is handled.
+    pub(crate) fn only(record: RecordStamp) -> Self {
+        let before = (record.number > 1).then(|| (1, record.number - 1));
+        Self { last: record, gaps: before.into_iter().collect() }
+    }
+
     /// Marks a record as handled.
     pub(crate) fn mark_handled(&mut self, record: RecordStamp) {
         if self.last.number.checked_add(1) == Some(record.number) {
             self.last = record;
             return;
         }
-        let before = (record.number > 1).then(|| (1, record.number - 1));
-        self.merge(&Self { last: record, gaps: before.into_iter().collect() });
+        self.merge(&Self::only(record));
     }
 
     /// Merges `other` into this position, so that a record counts as handled if either position has
@@ -113,6 +122,22 @@ pub(crate) fn eq_ignoring_term(one: &str, other: &str) -> bool {
     (one.get(..16), one.get(32..)) == (other.get(..16), other.get(32..))
 }
 
+/// Returns the key of a position that covers only one retried record, given the key of the shared
+/// subscription. The record takes the place of the term.
+pub(crate) fn retry_key(key: &str, RecordStamp { time, number }: RecordStamp) -> Arc<str> {
+    format!("{number:016x}{time:016x}\0{key}").into()
+}
+
+/// Returns the common prefix of the [retry keys](retry_key) of a record.
+pub(super) fn retry_prefix(record: RecordStamp) -> Arc<str> {
+    retry_key(SHARED_PREFIX, record)
+}
+
+/// Returns whether a [retry key](retry_key) has the journal and the actor of the position `key`.
+pub(super) fn is_retry_of(retry: &str, key: &str) -> bool {
+    retry.split_once(SHARED_PREFIX).is_some_and(|(_, retried)| eq_ignoring_term(retried, key))
+}
+
 /// Logs that positions were evicted because their actor exceeded [`MAX_POSITION_BYTES_PER_ACTOR`].
 pub(super) fn warn_evicted(count: u64) {
     if count > 0 {
@@ -125,6 +150,8 @@ pub(super) fn warn_evicted(count: u64) {
     }
 }
 
+/// The key prefix of a subscription whose records the actor shares with other actors.
+pub(crate) const SHARED_PREFIX: &str = "shared\0";
 /// The maximum size of an actor's positions, in bytes. The limit allows about 130,000 positions
 /// with typical names, and 15,000 with the longest names.
 pub(super) const MAX_POSITION_BYTES_PER_ACTOR: usize = 16 << 20;
@@ -132,7 +159,7 @@ pub(super) const MAX_POSITION_BYTES_PER_ACTOR: usize = 16 << 20;
 pub(super) const POSITION_OVERHEAD_BYTES: usize = 64;
 /// The maximum number of gaps in a position; the oldest gaps are dropped first. The limit exists
 /// because each transaction reads all gaps.
-const MAX_GAPS: usize = 1_024;
+pub(super) const MAX_GAPS: usize = 1_024;
 
 #[cfg(test)]
 mod tests {

@@ -328,12 +328,8 @@ impl NodeBuilder {
     /// - Positions written by transactions are never dropped, so they grow without bound. Accept
     ///   records for such an actor only from peers that you trust with its store.
     /// - A position includes the last 1,024 ranges of parked records that the actor has skipped.
-    ///   Older parked records count as handled after `remove_follower` or a restore.
-    ///
-    /// PostgreSQL does not record which parked records a follower has skipped. If the database
-    /// holds the actor's transactions, or is its offset store and the node has restarted, parked
-    /// records count as handled after `remove_follower` or a restore of the journal. In that case,
-    /// save the output of [`parked`](Journal::parked) first, and append the records again.
+    ///   Older parked records count as handled after `remove_follower` or a restore. In
+    ///   PostgreSQL, each range also counts as a position.
     pub fn offset_store(self, store: &Store) -> Self {
         let store = store.clone();
         self.before_opening(move |node| {

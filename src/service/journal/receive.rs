@@ -29,7 +29,8 @@ use crate::node::mailbox::sink::DeliverError;
 use crate::node::peer::Peer;
 use crate::node::{ReplyTo, StartError, hooks};
 use crate::store::{
-    Position, RecordStamp, Store, StoredPosition, WriteOp, eq_ignoring_term, key_without_term,
+    Position, Record, RecordStamp, SHARED_PREFIX, Store, StoreError, StoredPosition, WriteOp,
+    eq_ignoring_term, key_without_term,
 };
 
 /// The per-node state of the receiving side: the subscriptions and positions of all local actors.
@@ -116,32 +117,67 @@ impl JournalReceiver {
         }
         // An empty shared batch queries the actor's position as a single follower.
         let batch = Batch { is_shared: batch.is_shared && !batch.records.is_empty(), ..batch };
-        let Some((store, key)) = self.position_to_read(&core, &batch) else {
+        let Some((store, id)) = self.position_to_read(&core, &batch) else {
             return self.dispatch_batch(batch, from, reply_to);
         };
         let receiver = Arc::clone(self);
         let from = from.clone();
         let task_core = Arc::clone(&core);
         core.tasks.spawn(async move {
-            let shared_key = key_with_node(&key, task_core.address());
+            let node = task_core.address().clone();
+            let retried = batch.records.first().filter(|_| batch.is_shared).map(Record::stamp);
             let reader = store.clone();
-            let read = move || reader.backend().position(&shared_key);
-            let StoredPosition { last, exact } = match store.run_blocking(&task_core, read).await {
-                Some(Ok(position)) => position,
+            let loader = Arc::clone(&receiver);
+            let load = move || match retried {
+                Some(record) => loader.load_skipping_position(&reader, &id, &node, record),
+                None => loader.load_position(&reader, &id.key, &node),
+            };
+            match store.run_blocking(&task_core, load).await {
+                Some(Ok(())) => receiver.dispatch_batch(batch, &from, reply_to),
                 Some(Err(error)) => {
                     let reason = Reason::MailboxFull;
                     let detail = Some(error.to_string());
-                    return send_answer(Some((reply_to, Failure { reason, why: detail }.into())));
+                    send_answer(Some((reply_to, Failure { reason, why: detail }.into())));
                 }
-                None => return reply_to.fail(Reason::NodeStopped),
-            };
-            let exact = exact.and_then(|number| Some((key_without_term(&key)?, number)));
-            if let Some((any_term_key, number)) = exact {
-                receiver.stored_positions.lock().insert(any_term_key, number);
+                None => reply_to.fail(Reason::NodeStopped),
             }
-            receiver.subscriptions.lock().cache_position(&key, last);
-            receiver.dispatch_batch(batch, &from, reply_to);
         });
+    }
+
+    /// Reads a position from a shared store into the cache.
+    fn load_position(
+        &self,
+        store: &Store,
+        key: &Arc<str>,
+        node: &Address,
+    ) -> Result<(), StoreError> {
+        let StoredPosition { last, gaps, exact } =
+            store.backend().position(&key_with_node(key, node))?;
+        if let Some((any_term_key, number)) = key_without_term(key).zip(exact) {
+            self.stored_positions.lock().insert(any_term_key, number);
+        }
+        self.subscriptions.lock().cache_position(key, Position { last, gaps });
+        Ok(())
+    }
+
+    /// Caches the position that has skipped a retried record, so that the retry can close the gap.
+    /// A retry does not name the term of its record.
+    fn load_skipping_position(
+        &self,
+        store: &Store,
+        retry: &SubscriptionId,
+        node: &Address,
+        record: RecordStamp,
+    ) -> Result<(), StoreError> {
+        let key = retry.key.strip_prefix(SHARED_PREFIX).unwrap_or(&retry.key);
+        let found = store.backend().first_position_past(&key_with_node(key, node), record)?;
+        let term = found.as_ref().and_then(|found| found.get(..32));
+        let Some((term, rest)) = term.zip(key.get(32..)) else { return Ok(()) };
+        let id = SubscriptionId { actor: retry.actor, key: [term, rest].concat().into() };
+        if self.subscriptions.lock().knows_position(&id) {
+            return Ok(());
+        }
+        self.load_position(store, &id.key, node)
     }
 
     /// Resets the position of an actor that is new to a journal. A persisted position is kept,
@@ -163,9 +199,11 @@ impl JournalReceiver {
     fn fill_gap(&self, subscription: &Subscription, record: RecordStamp) {
         let key = subscription.key.strip_prefix(SHARED_PREFIX).unwrap_or(&subscription.key);
         let updated = self.subscriptions.lock().fill_gap(subscription.actor, key, record);
-        // A shared store keeps no gaps, and a failover may have undone the rest of the position.
-        let keeps_gaps = self.store.get().is_some_and(|store| !store.capabilities().is_shared);
-        if let Some((key, position)) = updated.filter(|_| keeps_gaps) {
+        let Some((key, position)) = updated else { return };
+        if self.store.get().is_some_and(|store| store.capabilities().may_lose_commits) {
+            // A failover may have undone the rest of the position, which must then stay undone.
+            self.save_after(&key, Position::only(record), record.number);
+        } else {
             self.save(&key, position);
         }
     }
@@ -173,6 +211,12 @@ impl JournalReceiver {
     /// Schedules a write of an actor's position. Returns `false` if positions are not persisted or
     /// the store is too busy.
     fn save(&self, key: &Arc<str>, position: Position) -> bool {
+        self.save_after(key, position, 0)
+    }
+
+    /// Like [`save`](Self::save), but a shared store skips the write unless the stored position has
+    /// reached the record `previous_committed`.
+    fn save_after(&self, key: &Arc<str>, position: Position, previous_committed: u64) -> bool {
         let Position { last: RecordStamp { time, number }, gaps } = position;
         let Some(store) = self.store.get() else { return false };
         let core = self.core.upgrade();
@@ -184,7 +228,7 @@ impl JournalReceiver {
             number,
             gaps,
             is_first: false,
-            previous_committed: 0,
+            previous_committed,
         })
     }
 
@@ -229,13 +273,17 @@ impl JournalReceiver {
         slow.into_iter().map(to_diagnostic).collect()
     }
 
-    /// Returns the shared store and the key if the actor's position must be read before the batch
-    /// is handled.
-    fn position_to_read(&self, core: &Core, batch: &Batch) -> Option<(Store, Arc<str>)> {
+    /// Returns the shared store and the subscription if the actor's position must be read before
+    /// the batch is handled.
+    fn position_to_read(&self, core: &Core, batch: &Batch) -> Option<(Store, SubscriptionId)> {
         let store = self.store.get().filter(|store| store.capabilities().is_shared)?;
-        let id = subscription_id(core, batch).ok().filter(|_| !batch.is_shared)?;
-        let is_known = self.subscriptions.lock().knows_position(&id);
-        (!is_known).then(|| (store.clone(), id.key))
+        let id = subscription_id(core, batch).ok()?;
+        let is_needed = if batch.is_shared {
+            batch.is_retry()
+        } else {
+            !self.subscriptions.lock().knows_position(&id)
+        };
+        is_needed.then(|| (store.clone(), id))
     }
 
     fn dispatch_batch(self: &Arc<Self>, batch: Batch, from: &Address, reply_to: ReplyTo) {
@@ -381,12 +429,6 @@ fn stored_key(store: &Store, key: &Arc<str>, node: &Address) -> Arc<str> {
     if store.capabilities().is_shared { key_with_node(key, node).into() } else { Arc::clone(key) }
 }
 
-/// Returns the key of a position that covers only one retried record, given the key of the shared
-/// subscription. The record takes the place of the term.
-fn retry_key(key: &str, RecordStamp { time, number }: RecordStamp) -> Arc<str> {
-    format!("{number:016x}{time:016x}\0{key}").into()
-}
-
 fn key_with_name(key: &str, name: &str) -> String {
     if key.contains(NAME_SEPARATOR) { key.to_owned() } else { [key, NAME_SEPARATOR, name].concat() }
 }
@@ -404,8 +446,6 @@ fn send_answer(answer: Option<(ReplyTo, BatchResult)>) {
 
 /// Precedes the name of a named follower in a key.
 const NAME_SEPARATOR: &str = "\0named ";
-/// The key prefix of a subscription whose records the actor shares with other actors.
-const SHARED_PREFIX: &str = "shared\0";
 /// The number of queued record bytes per peer at which further batches are refused.
 const MAX_QUEUED_BYTES: usize = 64 << 20;
 /// The number of new positions between two trims. Each trim reads all positions.
@@ -419,7 +459,6 @@ mod tests {
     use super::*;
     use crate::Node;
     use crate::node::{Context, Peers, RemoteRef};
-    use crate::store::Record;
     use crate::transport::InProcessNetwork;
 
     fn batch(journal: &str, follower: &str, format: &str) -> Batch {
@@ -552,7 +591,7 @@ mod tests {
         let node = builder.offset_store(&Store::in_memory()).start().await.unwrap();
         let receiver: Arc<JournalReceiver> = node.core().slots.get().unwrap();
         let last = RecordStamp { time: 1, number: 1 };
-        receiver.subscriptions.lock().cache_position(&"gone".into(), last);
+        receiver.subscriptions.lock().cache_position(&"gone".into(), Position::at(last));
         let cached = || receiver.subscriptions.lock().cached_position("gone").last;
         for _ in 1..POSITIONS_PER_TRIM {
             receiver.count_position();

@@ -132,13 +132,13 @@ impl Subscriptions {
     }
 
     /// Caches a position that was read from the store.
-    pub(super) fn cache_position(&mut self, key: &Arc<str>, last: RecordStamp) {
+    pub(super) fn cache_position(&mut self, key: &Arc<str>, position: Position) {
         let cached = self.cached_positions.get_or_insert_default();
         if cached.len() >= MAX_CACHED_POSITIONS {
             // Every position can be read from the store again.
             cached.clear();
         }
-        cached.insert(Arc::clone(key), Position::at(last));
+        cached.insert(Arc::clone(key), position);
     }
 
     /// Returns whether the actor's position is in memory.

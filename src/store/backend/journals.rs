@@ -143,6 +143,13 @@ pub(crate) trait OffsetStorage {
     }
     /// Returns the position of an actor that is stored under `key`.
     fn position(&self, key: &str) -> Result<StoredPosition, StoreError>;
+    /// Returns the key of the earliest position that is past `record`, among the positions that
+    /// differ from `key` only in their term.
+    fn first_position_past(
+        &self,
+        key: &str,
+        record: RecordStamp,
+    ) -> Result<Option<String>, StoreError>;
     /// Like [`JournalCache::confirmed`], but current.
     fn read_confirmed(&self, journal: &str, follower: &str) -> Result<Option<u64>, StoreError>;
     /// Like [`JournalCache::followers`], but current.

@@ -46,7 +46,7 @@ use crate::lease::{Attempt, Lease, LeaseError};
 pub(crate) struct Capabilities {
     /// Several processes use the store at the same time. The store then has leases, which kinds and
     /// followers need, and its [cache](JournalCache) may be outdated. Positions are keyed by node,
-    /// are read on demand, and have no gaps.
+    /// and are read on demand.
     pub(crate) is_shared: bool,
     /// A failover may lose acknowledged writes while this process keeps running. Readers and
     /// transactions then check that their last record still exists.

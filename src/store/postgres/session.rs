@@ -12,7 +12,7 @@ use super::connection::link::{Arg, number};
 use super::entities::collections::ReadRevisedState;
 use super::entities::states::{ListKeys, ReadState, ReadVersion};
 use super::reads::{ABOUT, unescape};
-use super::writer::batch::escape;
+use super::writer::batch::{continues_position, escape};
 use super::writer::closed_error;
 use crate::lease::claims::Claims;
 use crate::lease::{Attempt, Lease, LeaseError};
@@ -55,6 +55,22 @@ impl PostgresSession {
         confirmed.map(i64::unsigned_abs).ok_or_else(forgotten)
     }
 
+    /// Writes a transaction for the record after the actor's previous commit. The writer does not
+    /// read the gaps for such a write, so a refused record may yet be one that was skipped.
+    async fn continue_position(&self, mut ops: Vec<WriteOp>) -> Result<Outcome, WriteError> {
+        let outcome = self.writer.write(ops.clone()).await?;
+        if !matches!(outcome, Outcome::AlreadyHandled) {
+            return Ok(outcome);
+        }
+        for op in &mut ops {
+            if let WriteOp::SetPosition { number, previous_committed, .. } = op {
+                // Only a position that is past the record can have skipped it.
+                *previous_committed = *number;
+            }
+        }
+        self.writer.write(ops).await
+    }
+
     async fn delete_chunk(&self, journal: &str) -> Result<u64, StoreError> {
         let rows = self.call(DELETE, vec![Arg::text(escape(journal))]).await?;
         // NULL means that the journal never had a record.
@@ -84,6 +100,9 @@ impl Session for PostgresSession {
             }
             _ => {
                 self.backend.expiry.include(&ops);
+                if ops.iter().any(continues_position) {
+                    return self.continue_position(ops).await;
+                }
                 return self.writer.write(ops).await;
             }
         };

@@ -134,6 +134,7 @@ impl OffsetStorage for Connection {
         fn read_confirmed(journal: &str, follower: &str) -> Option<u64>;
         fn read_followers(journal: &str) -> Vec<String>;
         fn position(key: &str) -> StoredPosition;
+        fn first_position_past(key: &str, record: RecordStamp) -> Option<String>;
         fn last_parked_run(journal: &str, follower: &str) -> ParkedRun;
         fn parked(journal: &str, follower: Option<&str>, limit: ReadLimit) -> Vec<ParkedEntry>;
         fn count_parked(journal: &str, follower: &str, limit: usize) -> usize;

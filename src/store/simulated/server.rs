@@ -10,9 +10,7 @@ use crate::deterministic::watch;
 use crate::store::backend::{JournalCache, LogStorage, OffsetStorage};
 use crate::store::pending::{IMMEDIATE, PendingChange};
 use crate::store::redb::{InlineWriter, RedbBackend, Savepoint};
-use crate::store::{
-    Journals, Outcome, ReadLimit, RecordStamp, StoreError, WriteError, WriteOp, was_handled,
-};
+use crate::store::{Journals, Outcome, ReadLimit, RecordStamp, StoreError, WriteError, WriteOp};
 
 /// The data that all connections share.
 pub(crate) struct Server {
@@ -72,15 +70,10 @@ impl Server {
         }
         let mut applied = Vec::new();
         for mut op in ops {
-            match &mut op {
-                WriteOp::SetPosition { gaps, .. } => gaps.clear(),
-                WriteOp::Pending { change: PendingChange::Put(row), .. }
-                    if row.name.is_none()
-                        && (row.status.due, row.status.scheduled) == (IMMEDIATE, 0) =>
-                {
+            if let WriteOp::Pending { change: PendingChange::Put(row), .. } = &mut op {
+                if row.name.is_none() && (row.status.due, row.status.scheduled) == (IMMEDIATE, 0) {
                     row.status.scheduled = now.unwrap_or(0);
                 }
-                _ => {}
             }
             if !self.is_outdated(&op)? {
                 applied.extend(self.for_known_follower(op)?);
@@ -104,10 +97,8 @@ impl Server {
             WriteOp::Snapshot { journal, name, number, .. } => {
                 tables.snapshot(journal, name)?.is_some_and(|stored| stored.number >= *number)
             }
-            WriteOp::SetPosition { key, time, number, previous_committed, .. } => {
-                let stored = tables.position(key)?.last;
-                stored.number < *previous_committed
-                    || was_handled(stored, RecordStamp { time: *time, number: *number })
+            WriteOp::SetPosition { key, previous_committed, .. } => {
+                tables.position(key)?.last.number < *previous_committed
             }
             // A probe changes nothing, and a commit is the most expensive part of a simulation.
             WriteOp::Probe => true,

@@ -110,8 +110,8 @@ impl Store {
     ///   positions. A file receives the furthest position of each actor path.
     /// - In a database that has received a copy of a file, each read for a follower costs one more
     ///   query.
-    /// - Only a file knows which parked records a position has skipped, and has the marks by which
-    ///   retention dates records with wrong timestamps. A copy into a database drops both.
+    /// - Only a file has the marks by which retention dates records with wrong timestamps. A copy
+    ///   into a database drops them.
     /// - Only a database stores the followers of a journal without records. A copy into a file
     ///   drops them.
     ///

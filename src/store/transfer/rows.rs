@@ -32,7 +32,7 @@ pub(crate) enum Table {
     AgeMarks,
     /// Key, time, number, exactness flag?
     Positions,
-    /// Key, list of range bounds. Only files have gaps.
+    /// Key, list of range bounds.
     Gaps,
     /// Kind, shard, epoch.
     Epochs,
@@ -127,7 +127,7 @@ impl Table {
 
     /// Returns whether both backends have the table.
     pub(super) fn is_portable(self) -> bool {
-        !matches!(self, Self::AgeMarks | Self::Gaps)
+        self != Self::AgeMarks
     }
 
     /// Returns whether the rows belong to the journal in their first column. Exporters omit the

@@ -9,6 +9,7 @@ mod keys;
 mod leases;
 mod libpq;
 mod locks;
+mod parked;
 mod pooler;
 mod processes;
 pub(crate) mod relay;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::in_flight::STORE_FAILED;
 use super::{InFlightRecord, JournalReceiver, Subscription};
 use crate::node::peer::reply_to::Unhandled;
-use crate::store::{RecordStamp, Store, StoreError, StoredPosition, key_without_term};
+use crate::store::{Position, RecordStamp, Store, StoreError, StoredPosition, key_without_term};
 
 impl InFlightRecord {
     /// Returns the number of the last earlier record whose transaction was committed, or 0.
@@ -68,13 +68,13 @@ impl JournalReceiver {
         };
         // If all transactions were lost, the actor returns to its starting position. Time 1 is a
         // lower bound for the time of any record.
-        let StoredPosition { last: position, exact } = if stored.last.number == 0 {
+        let (position, exact) = if stored.last.number == 0 {
             let start = RecordStamp { time: u64::from(first > 1), number: first - 1 };
-            StoredPosition { last: start, exact: Some(start.number) }
+            (Position::at(start), Some(start.number))
         } else {
-            stored
+            (Position { last: stored.last, gaps: stored.gaps }, stored.exact)
         };
-        let last_stored = position.number;
+        let last_stored = position.last.number;
         let will_redeliver = self.store.get().is_some() && exact.is_some();
         tracing::warn!(journal, actor, last_stored, last, will_redeliver, "{COMMITS_LOST}");
         subscription.state.lock().has_lost_commits = true;

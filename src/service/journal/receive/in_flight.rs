@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::{Subscription, key_with_name, retry_key, stored_key};
+use super::{Subscription, key_with_name, stored_key};
 use crate::event::Reason;
 use crate::node::peer::reply_to::{CompletionCallback, Unhandled};
-use crate::store::{Gaps, RecordStamp, Store, StoreError, WriteOp};
+use crate::store::{Gaps, RecordStamp, Store, StoreError, WriteOp, retry_key};
 
 /// The record that an actor is processing. Acts as the reply target of the message, and is notified
 /// when the handler ends.

@@ -3,11 +3,12 @@
 //! Followers keep their positions by term, also in stores that were not copied. Copied records
 //! therefore keep their terms, and new records continue the last term of their journal.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, LazyLock};
 
 use crate::store::postgres::PostgresBackend;
 use crate::store::postgres::connection::link::{Arg, number};
+use crate::store::postgres::offsets::gaps::prefix_sql;
 use crate::store::postgres::writer::batch::escape;
 use crate::store::{StoreError, Term};
 
@@ -40,7 +41,7 @@ impl PostgresBackend {
         let parts = parts.filter(|_| may_adopt);
         let Some((store, (actor, owner))) = parts else { return Ok(()) };
         let args = [store, actor, &format!("\0{owner}")].map(|text| Arg::text(escape(text)));
-        self.query(ADOPT, args.into()).map(drop)
+        self.query(&ADOPT, args.into()).map(drop)
     }
 }
 
@@ -49,7 +50,17 @@ const TERM: &str = "SELECT term.id, term.first, \
     FROM tellwire.journals j LEFT JOIN LATERAL (SELECT id, first FROM tellwire.terms \
     WHERE journal = j.id AND first <= $2 ORDER BY first DESC LIMIT 1) term ON true \
     WHERE j.name = $1";
-/// Hexadecimal digits sort before `g`.
-const ADOPT: &str = "UPDATE tellwire.handled it SET key = it.key || $3 \
-    WHERE it.key >= $1 AND it.key < $1 || 'g' AND substr(it.key, 33) = $2 \
-    AND NOT EXISTS (SELECT FROM tellwire.handled taken WHERE taken.key = it.key || $3)";
+/// Renames positions together with their gaps. Hexadecimal digits sort before `g`.
+static ADOPT: LazyLock<String> = LazyLock::new(|| {
+    let old = prefix_sql("adopted.old");
+    let new = format!("{} || substr(it.key, 21) || $3", prefix_sql("adopted.key"));
+    format!(
+        "WITH adopted AS (UPDATE tellwire.handled it SET key = it.key || $3 \
+         WHERE it.key >= $1 AND it.key < $1 || 'g' AND substr(it.key, 33) = $2 \
+         AND NOT EXISTS (SELECT FROM tellwire.handled taken WHERE taken.key = it.key || $3) \
+         RETURNING it.key, left(it.key, -length($3)) AS old) \
+         UPDATE tellwire.handled it SET key = {new} FROM adopted \
+         WHERE it.key > {old} AND it.key < {old} || 'g' AND substr(it.key, 37) = adopted.old \
+         AND NOT EXISTS (SELECT FROM tellwire.handled taken WHERE taken.key = {new})"
+    )
+});

@@ -1,9 +1,12 @@
 //! Reads of the followers' offsets, their parked records, and the positions of local actors.
 
+pub(super) mod gaps;
+
 use std::sync::Arc;
 
 use tokio_postgres::Row;
 
+use self::gaps::{PositionRows, READ_ROWS};
 use super::PostgresBackend;
 use super::connection::link::{Arg, number};
 use super::log::polling::names_arg;
@@ -12,23 +15,30 @@ use super::writer::batch::escape;
 use crate::codec::Bytes;
 use crate::store::backend::OffsetStorage;
 use crate::store::{
-    LaggingFollower, ParkedEntry, ParkedRun, Progress, ReadLimit, Record, RecordStamp, StoreError,
-    StoredPosition,
+    LaggingFollower, ParkedEntry, ParkedRun, Position, Progress, ReadLimit, Record, RecordStamp,
+    StoreError, StoredPosition,
 };
 
 impl OffsetStorage for Arc<PostgresBackend> {
     fn position(&self, key: &str) -> Result<StoredPosition, StoreError> {
         self.adopt_positions(key)?;
-        let store = key.get(..16).unwrap_or(key);
-        let rest = key.get(32..).unwrap_or_default();
-        let args = vec![Arg::text(escape(key)), Arg::text(escape(store)), Arg::text(escape(rest))];
-        let rows = self.query(POSITION, args)?;
-        let this_term = rows.iter().find(|row| row.get::<_, bool>(0));
-        let latest = rows.iter().max_by_key(|row| number(row, 1));
-        let exact = latest.filter(|row| row.get::<_, Option<bool>>(3) == Some(true));
-        let stamp = |row: &Row| RecordStamp { time: number(row, 1), number: number(row, 2) };
-        let last = this_term.map_or(RecordStamp::NONE, stamp);
-        Ok(StoredPosition { last, exact: exact.map(|row| number(row, 2)) })
+        let rows = self.query(READ_ROWS, PositionRows::read_args(&[key]))?;
+        let stored = PositionRows::parse(&rows, 1).pop().unwrap_or_default();
+        let Position { last, gaps } = stored.position();
+        let latest = self.query(LATEST_POSITION, any_term_args(key))?.pop();
+        let exact = latest.filter(|row| row.get::<_, Option<bool>>(1) == Some(true));
+        Ok(StoredPosition { last, gaps, exact: exact.map(|row| number(&row, 0)) })
+    }
+
+    fn first_position_past(
+        &self,
+        key: &str,
+        record: RecordStamp,
+    ) -> Result<Option<String>, StoreError> {
+        self.adopt_positions(key)?;
+        let mut args = any_term_args(key);
+        args.extend([Arg::number(record.time), Arg::number(record.number)]);
+        Ok(self.query(FIRST_POSITION_PAST, args)?.first().map(|row| unescape(row.get(0))))
     }
 
     fn read_confirmed(&self, journal: &str, follower: &str) -> Result<Option<u64>, StoreError> {
@@ -133,6 +143,13 @@ impl OffsetStorage for Arc<PostgresBackend> {
     }
 }
 
+/// Returns the parts of a position's key before and after the term.
+fn any_term_args(key: &str) -> Vec<Arg> {
+    let store = key.get(..16).unwrap_or(key);
+    let rest = key.get(32..).unwrap_or_default();
+    vec![Arg::text(escape(store)), Arg::text(escape(rest))]
+}
+
 fn record(row: &Row, column: usize) -> Record {
     Record {
         number: number(row, column),
@@ -146,11 +163,13 @@ const READ_CONFIRMED: &str = "SELECT c.number FROM tellwire.confirmed c \
     JOIN tellwire.journals j ON j.id = c.journal WHERE j.name = $1 AND c.follower = $2";
 const READ_FOLLOWERS: &str = "SELECT c.follower FROM tellwire.confirmed c \
     JOIN tellwire.journals j ON j.id = c.journal WHERE j.name = $1";
-/// Selects the position for the key `$1`, and the latest position across all terms. Appending `'g'`
-/// bounds the key range, because hexadecimal digits sort before that letter.
-const POSITION: &str = "(SELECT true, time, number, exact FROM tellwire.handled WHERE key = $1) \
-    UNION ALL (SELECT false, time, number, exact FROM tellwire.handled WHERE key >= $2 \
-    AND key < $2 || 'g' AND substr(key, 33) = $3 ORDER BY time DESC LIMIT 1)";
+/// Selects the latest position across all terms. Appending `'g'` bounds the key range, because
+/// hexadecimal digits sort before that letter.
+const LATEST_POSITION: &str = "SELECT number, exact FROM tellwire.handled WHERE key >= $1 \
+    AND key < $1 || 'g' AND substr(key, 33) = $2 ORDER BY time DESC LIMIT 1";
+const FIRST_POSITION_PAST: &str = "SELECT key FROM tellwire.handled WHERE key >= $1 \
+    AND key < $1 || 'g' AND substr(key, 33) = $2 AND time >= $3 AND number >= $4 \
+    ORDER BY time LIMIT 1";
 const LAST_PARKED_RUN: &str = "SELECT c.skipped_after, c.skipped_to FROM tellwire.confirmed c \
     JOIN tellwire.journals j ON j.id = c.journal WHERE j.name = $1 AND c.follower = $2";
 const PARKED: &str = "SELECT follower, at, why, number, time, format::int8, message FROM \

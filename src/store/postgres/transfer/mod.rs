@@ -201,7 +201,7 @@ impl Importer for Transaction<'_> {
             }
             args.push(column_arg(rows, index, *column).map_err(|error| self.session.error(error))?);
         }
-        self.session.query(&mapping.insert(), &args).map(drop)
+        self.session.query(&mapping.insert(table), &args).map(drop)
     }
 
     fn write_layouts(&mut self, layouts: &[StoredLayout]) -> Result<(), StoreError> {

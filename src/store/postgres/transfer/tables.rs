@@ -1,6 +1,7 @@
 //! The SQL that converts between the database's tables and neutral rows.
 
 use self::Column::{Bytes, Format, Number, Text};
+use crate::store::postgres::offsets::gaps::prefix_sql;
 use crate::store::transfer::{Scope, Table};
 
 /// The type of a neutral column.
@@ -45,6 +46,7 @@ impl Mapping {
             Table::Parked => PARKED,
             Table::Snapshots => SNAPSHOTS,
             Table::Positions => POSITIONS,
+            Table::Gaps => GAPS,
             Table::Epochs => EPOCHS,
             Table::States => STATES,
             Table::Rows => ROWS,
@@ -52,7 +54,7 @@ impl Mapping {
             Table::Receipts => RECEIPTS,
             Table::Indexes => INDEXES,
             Table::IndexEntries => INDEX_ENTRIES,
-            Table::AgeMarks | Table::Gaps => return None,
+            Table::AgeMarks => return None,
         })
     }
 
@@ -110,13 +112,15 @@ impl Mapping {
             "{all} WHERE EXISTS ({journals} = it.journal \
              AND j.format IS DISTINCT FROM 'tellwire:deleted' AND {is_kept})"
         );
+        let positions = if scope == Scope::Portable { FILE_POSITIONS } else { OWN_POSITIONS };
         match table {
             Table::Journals => format!(
                 "{all} WHERE EXISTS ({journals} = it.id \
                  AND (j.format = 'tellwire:deleted' OR {is_kept}))"
             ),
             Table::Parts => format!("{live} AND it.covered IS DISTINCT FROM 0"),
-            Table::Positions if scope == Scope::Portable => FILE_POSITIONS.to_owned(),
+            Table::Positions => format!("{positions} it"),
+            Table::Gaps => format!("({GAP_LISTS} JOIN {positions} p {OF_POSITIONS}) it"),
             Table::Rows => format!("{all} WHERE {IS_CURRENT_ROW}"),
             _ if table.belongs_to_journal() => live,
             _ => all,
@@ -124,7 +128,10 @@ impl Mapping {
     }
 
     /// Returns a statement that takes one array for each neutral column.
-    pub(super) fn insert(&self) -> String {
+    pub(super) fn insert(&self, table: Table) -> String {
+        if table == Table::Gaps {
+            return insert_gaps();
+        }
         let direct = self.columns.iter().filter(|(_, name)| self.read(name).is_none());
         let direct = direct.map(|(column, name)| match column {
             Format => {
@@ -150,6 +157,20 @@ impl Mapping {
     }
 }
 
+/// Returns the statement that stores a row for each gap. An empty list becomes a closed gap, so
+/// that the list is read back.
+fn insert_gaps() -> String {
+    format!(
+        "INSERT INTO tellwire.handled (key, time, number) \
+         SELECT {} || lpad(to_hex(bounds[place + 1]), 16, '0') || key, \
+             bounds[place], bounds[place] - 1 \
+         FROM (SELECT key, string_to_array(coalesce(nullif(list, ''), '1,0'), ',')::int8[] \
+                 AS bounds FROM unnest($1, $2) new (key, list)) new, \
+             generate_series(1, cardinality(bounds), 2) place",
+        prefix_sql("key")
+    )
+}
+
 fn list(items: impl Iterator<Item = String>) -> String {
     Vec::from_iter(items).join(", ")
 }
@@ -164,8 +185,16 @@ const HAS_RECORDS: &str =
 /// The positions as a file keys them: without the escaped NUL and the owner that follow the actor's
 /// path. Of several owners, the furthest position counts.
 const FILE_POSITIONS: &str = r"(SELECT DISTINCT ON (1)
-    regexp_replace(key, $$\\0(?!/)([^\\]|\\\\)*\Z$$, '') AS key, time, number, exact
-    FROM tellwire.handled ORDER BY 1, time DESC, number DESC, exact) it";
+    regexp_replace(key, $$\\0(?!/)([^\\]|\\\\)*\Z$$, '') AS key, key AS stored, time, number, exact
+    FROM tellwire.handled WHERE key NOT LIKE 'gap %' ORDER BY 1, time DESC, number DESC, exact)";
+const OWN_POSITIONS: &str = "(SELECT key, key AS stored, time, number, exact \
+    FROM tellwire.handled WHERE key NOT LIKE 'gap %')";
+/// The start and the end of a query for the open gaps `g` of each position `p`.
+const GAP_LISTS: &str = "SELECT p.key, coalesce(string_agg((g.number + 1) || ',' || g.last, ',' \
+    ORDER BY g.last) FILTER (WHERE g.number < g.last AND g.last < p.number), '') AS bounds \
+    FROM (SELECT substr(key, 37) AS key, ('x' || substr(key, 21, 16))::bit(64)::int8 AS last, \
+    number FROM tellwire.handled WHERE key LIKE 'gap %' AND time > 0) g";
+const OF_POSITIONS: &str = "ON p.stored = g.key GROUP BY p.key";
 
 /// Creates a [`Mapping`] from the table's name, its sort key and its other columns.
 macro_rules! table {
@@ -212,6 +241,7 @@ const POSITIONS: Mapping = Mapping {
     writes: &[("exact", "new.is_exact = 1")],
     ..table!(handled[key: Text] time: Number, number: Number, is_exact: Number)
 };
+const GAPS: Mapping = table!(handled[key: Text] bounds: Text);
 const EPOCHS: Mapping = table!(shards[kind: Text, shard: Number] number: Number);
 const STATES: Mapping = table!(entities[kind: Text, slot: Number, key: Text]
     format: Text, hashes: Text, state: Bytes, generation: Number, revision: Number);

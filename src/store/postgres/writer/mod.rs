@@ -70,6 +70,8 @@ pub(super) struct Writer {
     /// `WriteOp::coalescing_key`.
     deferred: HashMap<CoalescingKey, WriteOp>,
     layouts: WrittenLayouts,
+    /// The number of gaps that have changed since this writer last requested a trim.
+    changed_gaps: usize,
 }
 
 impl Writer {
@@ -93,6 +95,7 @@ impl Writer {
             abandoned: None,
             deferred: HashMap::default(),
             layouts: WrittenLayouts::default(),
+            changed_gaps: 0,
         }
     }
 
@@ -200,13 +203,13 @@ impl Writer {
         let calls = &self.backend.calls;
         let number = calls.next_number();
         let lock_timeout = self.queue.lock_timeout(&batch);
-        let (mut sql, args) = batch.take_statement(&calls.writer, number, lock_timeout);
+        let (mut sql, mut args) = batch.take_statement(&calls.writer, number, lock_timeout);
         sql.push_str(AND_CALL_TIME);
         let mut backoff = BACKOFF;
         let mut may_be_committed = false;
         loop {
             let (failure, was_sent) = match self.ready_connection(&mut batch).await {
-                Ok(link) => match self.attempt(&mut batch, link, &sql, &args).await {
+                Ok(link) => match self.attempt(&mut batch, link, &sql, &mut args).await {
                     Ok(outcomes) => return self.succeed(batch, &names, &outcomes),
                     Err(failure) => (failure, true),
                 },
@@ -312,9 +315,14 @@ impl Writer {
         batch: &mut Batch,
         link: Connection,
         sql: &str,
-        args: &[Arg],
+        args: &mut [Arg],
     ) -> Result<Vec<i64>, Failure> {
         let backend = Arc::clone(&self.backend);
+        if let Some(positions) = batch.positions_to_merge() {
+            let count = self.drive(batch, positions.merge(&backend.target, &link, args)).await?;
+            self.count_gaps(count);
+        }
+        let args = &*args;
         let (journals, formats) = batch.names();
         let formats = formats.to_vec();
         let limit = QUERY_TIMEOUT + transfer_time(batch);
@@ -350,6 +358,15 @@ impl Writer {
         let is_usable = matches!(result, Ok(_) | Err(Failure::Locked(_)));
         self.link = Some(link).filter(|link| is_usable && link.is_owned());
         result.map(|(outcomes, _)| outcomes)
+    }
+
+    /// Requests a trim of the positions now and then, because each new gap adds a row.
+    fn count_gaps(&mut self, count: usize) {
+        self.changed_gaps += count;
+        if self.changed_gaps >= GAPS_PER_TRIM {
+            self.changed_gaps = 0;
+            self.backend.retention.request_trim();
+        }
     }
 
     /// Returns a connection, after ensuring that the server can no longer execute an abandoned
@@ -482,6 +499,8 @@ const MAX_LINGER: Duration = Duration::from_millis(1);
 const MAX_LINGER_WRITES: usize = 64;
 /// How long a write may wait for a lock before the store reports a problem.
 const LOCK_REPORT_DELAY: Duration = Duration::from_secs(5);
+/// The number of changed gaps between two trims. Each trim reads all positions.
+const GAPS_PER_TRIM: usize = 4_096;
 /// The number of writes that may be set aside for locked rows. Beyond it, all writes wait.
 const MAX_BLOCKED: usize = 16 * WRITE_QUEUE_CAPACITY;
 

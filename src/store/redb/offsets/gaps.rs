@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use redb::{ReadableTable, Table, TableDefinition};
 
+use crate::store::position::{is_retry_of, retry_prefix};
 use crate::store::redb::cache::Metadata;
 use crate::store::redb::schema::DbError;
 use crate::store::redb::writer::WriteTables;
@@ -24,6 +25,23 @@ impl<'a> WriteTables<'a> {
         let Some((time, number)) = last else { return Ok(None) };
         let gaps = self.gaps_table()?.get(key)?.map(|entry| entry.value()).unwrap_or_default();
         Ok(Some(Position { last: RecordStamp { time, number }, gaps }))
+    }
+
+    /// Returns whether an actor has handled a record, in order or in a committed retry.
+    pub(crate) fn has_handled(&mut self, key: &str, record: RecordStamp) -> Result<bool, DbError> {
+        let Some(position) = self.position(key)? else { return Ok(false) };
+        if !position.has_skipped(record) {
+            return Ok(position.contains(record));
+        }
+        let prefix = retry_prefix(record);
+        // Hexadecimal digits sort before `g`.
+        let end = format!("{prefix}g");
+        for retry in self.handled.range(&*prefix..&*end)? {
+            if is_retry_of(retry?.0.value(), key) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     pub(crate) fn gaps_table(&mut self) -> Result<&mut Table<'a, &'static str, Gaps>, DbError> {

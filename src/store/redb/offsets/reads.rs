@@ -14,7 +14,7 @@ use crate::store::backend::{JournalCache, LogStorage, OffsetStorage};
 use crate::store::redb::schema::{DbError, RedbBackend, journal_number};
 use crate::store::{
     LaggingFollower, ParkedEntry, ParkedRun, Position, Progress, ReadLimit, Record, RecordStamp,
-    StoreError, StoredPosition, eq_ignoring_term, key_without_term,
+    StoreError, StoredPosition, eq_ignoring_term, key_without_term, was_handled,
 };
 
 impl OffsetStorage for RedbBackend {
@@ -40,10 +40,20 @@ impl OffsetStorage for RedbBackend {
         let terms = metadata.positions.iter().filter(|(other, _)| eq_ignoring_term(other, key));
         let latest = terms.max_by_key(|(_, position)| position.last.time);
         let exact = latest.filter(|(key, _)| metadata.exact.get(*key) == Some(&true));
-        Ok(StoredPosition {
-            last: metadata.positions.get(key).map_or(RecordStamp::NONE, |position| position.last),
-            exact: exact.map(|(_, position)| position.last.number),
-        })
+        let Position { last, gaps } = metadata.positions.get(key).cloned().unwrap_or_default();
+        Ok(StoredPosition { last, gaps, exact: exact.map(|(_, position)| position.last.number) })
+    }
+
+    fn first_position_past(
+        &self,
+        key: &str,
+        record: RecordStamp,
+    ) -> Result<Option<String>, StoreError> {
+        let metadata = self.cache.read();
+        let past = metadata.positions.iter().filter(|(other, position)| {
+            eq_ignoring_term(other, key) && was_handled(position.last, record)
+        });
+        Ok(past.min_by_key(|(_, position)| position.last).map(|(key, _)| key.to_string()))
     }
 
     fn read_confirmed(&self, journal: &str, follower: &str) -> Result<Option<u64>, StoreError> {

@@ -24,7 +24,7 @@ impl Writer {
         for op in ops {
             if let WriteOp::SetPosition { key, time, number, is_first: true, .. } = op {
                 let record = RecordStamp { time: *time, number: *number };
-                if tables.position(key)?.is_some_and(|position| position.contains(record)) {
+                if tables.has_handled(key, record)? {
                     return Ok(Outcome::AlreadyHandled);
                 }
             }

@@ -24,6 +24,7 @@ use self::appends::Appends;
 use self::entities::Entities;
 use self::messages::Messages;
 use self::positions::Positions;
+pub(crate) use self::positions::continues_position;
 use self::receipts::Receipts;
 use self::rows::Rows;
 use self::steps::Steps;
@@ -118,6 +119,11 @@ impl Batch {
         self.writes.iter().flat_map(|(ops, _)| ops).filter_map(SharedRow::of).collect()
     }
 
+    /// Returns the positions if they must be merged into the stored ones before each attempt.
+    pub(crate) fn positions_to_merge(&self) -> Option<Positions> {
+        self.positions.needs_merge().then(|| self.positions.clone())
+    }
+
     /// Returns the best-effort operations that can safely be retried later.
     pub(crate) fn best_effort(&self) -> impl Iterator<Item = WriteOp> {
         let writes = self.writes.iter().filter(|(_, is_best_effort)| *is_best_effort);
@@ -210,7 +216,7 @@ impl Batch {
         let parts = [
             ("entities_3", mem::take(&mut self.entities).into_args()),
             ("messages_3", mem::take(&mut self.messages).into_args()),
-            ("positions_3", mem::take(&mut self.positions).into_args()),
+            ("positions_3", self.positions.args()),
             ("appends_3", self.appends.take_args()),
             ("steps_3", mem::take(&mut self.steps).into_args()),
             ("receipts_5", mem::take(&mut self.receipts).into_args()),
@@ -223,6 +229,9 @@ impl Batch {
             if fields.is_empty() {
                 sql.push_str(", NULL");
                 continue;
+            }
+            if sql_type == "positions_3" {
+                self.positions.first_arg = args.len();
             }
             for (index, number) in (args.len() + 1..=args.len() + fields.len()).enumerate() {
                 _ = write!(sql, ", {}${number}", if index == 0 { "ROW(" } else { "" });
@@ -288,25 +297,8 @@ impl Batch {
 impl WriteOp {
     /// Returns a copy of this operation, if the operation can safely be retried later.
     fn clone_for_retry(&self) -> Option<Self> {
-        match self {
-            Self::Confirm { journal, follower, number, time } => Some(Self::Confirm {
-                journal: Arc::clone(journal),
-                follower: Arc::clone(follower),
-                number: *number,
-                time: *time,
-            }),
-            Self::SetPosition { key, time, number, is_first: false, .. } => {
-                Some(Self::SetPosition {
-                    key: Arc::clone(key),
-                    time: *time,
-                    number: *number,
-                    gaps: Vec::new(),
-                    is_first: false,
-                    previous_committed: 0,
-                })
-            }
-            _ => None,
-        }
+        matches!(self, Self::Confirm { .. } | Self::SetPosition { is_first: false, .. })
+            .then(|| self.clone())
     }
 }
 
