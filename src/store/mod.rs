@@ -70,7 +70,7 @@ pub(crate) use self::journals::{
 };
 pub(crate) use self::op::{
     FormatName, Outcome, SYNC_FOLLOWER, Write, WriteError, WriteOp, is_snapshot_follower,
-    new_follower_marker, snapshot_follower, snapshot_name,
+    new_follower_marker, removal_marker, snapshot_follower, snapshot_name,
 };
 pub(crate) use self::position::{
     Gaps, Position, SHARED_PREFIX, StoredPosition, eq_ignoring_term, key_without_term, retry_key,
@@ -505,7 +505,14 @@ impl Store {
         let was_running = self.journals().stop(journal, follower).await;
         self.journals().release(journal, follower);
         let forget = WriteOp::Forget { journal: Arc::clone(journal), follower: follower.into() };
-        Ok(self.write_and_count(forget).await? > 0 || was_running)
+        let mut ops = vec![forget];
+        if self.capabilities().is_shared && !self.backend().is_deleted(journal) {
+            let journal = Arc::clone(journal);
+            let receiver = removal_marker(follower).into();
+            let progress = Some(Progress { last: clock::wall_micros(), unhandled: Vec::new() });
+            ops.push(WriteOp::SaveProgress { journal, receiver, progress, time: 0 });
+        }
+        Ok(matches!(self.write(ops).await?, Outcome::Written(1..)) || was_running)
     }
 
     pub(crate) fn downgrade(&self) -> WeakStore {

@@ -355,6 +355,12 @@ pub(crate) fn new_follower_marker() -> Progress {
     Progress { last: 0, unhandled: vec![0] }
 }
 
+/// Returns the receiver whose progress in a shared store is the time at which `follower` was last
+/// removed. The nodes that stand by for the follower learn of the removal from that time.
+pub(crate) fn removal_marker(follower: &str) -> String {
+    format!("\0removed {follower}")
+}
+
 /// Returns the follower name under which the fold `name` is registered.
 pub(crate) fn snapshot_follower(name: &str) -> String {
     format!("fold {name}")

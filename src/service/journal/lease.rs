@@ -23,7 +23,7 @@ use super::status::DeliveryStatus;
 use crate::lease::{Held, Holder};
 use crate::membership::Phase;
 use crate::node::core::Core;
-use crate::store::{RecordStamp, Store, StoreError, WriteOp};
+use crate::store::{Backend, RecordStamp, Store, StoreError, WriteOp, removal_marker};
 
 /// This node's candidacy for the lease of one follower.
 pub(super) struct FollowerLease {
@@ -58,6 +58,14 @@ impl FollowerLease {
     /// Runs `scheduler` whenever this node holds the lease, until the scheduler ends or the
     /// follower is forgotten.
     pub(super) async fn run(&self, source: &mut Source, scheduler: &mut impl Scheduler) {
+        source.enter_standby(None);
+        let mut known_removal = loop {
+            match self.last_removal().await {
+                Ok(time) => break time,
+                Err(error) => source.enter_standby(Some(error.to_string())),
+            }
+            sleep(POLL_INTERVAL).await;
+        };
         loop {
             source.enter_standby(None);
             let describe =
@@ -66,8 +74,13 @@ impl FollowerLease {
                 .holder
                 .acquire(|error| source.enter_standby(error.map(|error| describe(&error))))
                 .await;
-            match self.register().await {
-                Ok(number) => source.restart_after(number),
+            match self.register_unless_removed(&mut known_removal).await {
+                Ok(Some(number)) => source.restart_after(number),
+                Ok(None) => {
+                    let (journal, follower) = (&*self.journal, &*self.follower);
+                    tracing::info!(journal, follower, "follower was removed; delivery ends");
+                    return;
+                }
                 Err(error) => {
                     source.enter_standby(Some(error.to_string()));
                     sleep(POLL_INTERVAL).await;
@@ -178,6 +191,51 @@ impl FollowerLease {
             let follower = Arc::clone(&self.follower);
             self.store.try_write(WriteOp::Confirm { journal, follower, number, time });
         }
+    }
+
+    /// Like [`register`](Self::register), but returns `None` if a node has removed the follower
+    /// after the removal at `known_removal`, and no node has started the follower again.
+    async fn register_unless_removed(
+        &self,
+        known_removal: &mut u64,
+    ) -> Result<Option<u64>, StoreError> {
+        let removal = self.last_removal().await?;
+        if removal > *known_removal {
+            let stored = self.read(|tables, journal, name| tables.read_confirmed(journal, name));
+            if stored.await?.is_none() {
+                return Ok(None);
+            }
+        }
+        *known_removal = removal;
+        let number = self.register().await?;
+        if self.last_removal().await? <= removal {
+            return Ok(Some(number));
+        }
+        // The registration may have undone the removal. No other node registers without the lease.
+        let journal = Arc::clone(&self.journal);
+        let follower = Arc::clone(&self.follower);
+        self.store.write(vec![WriteOp::Forget { journal, follower }]).await?;
+        Ok(None)
+    }
+
+    /// Returns the time at which the follower was last removed, or 0.
+    async fn last_removal(&self) -> Result<u64, StoreError> {
+        let marker = self.read(|tables, journal, follower| {
+            tables.receiver_progress(journal, &removal_marker(follower))
+        });
+        Ok(marker.await?.last)
+    }
+
+    async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&dyn Backend, &str, &str) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let store = self.store.clone();
+        let journal = Arc::clone(&self.journal);
+        let follower = Arc::clone(&self.follower);
+        let read = move || read(store.backend(), &journal, &follower);
+        let result = self.store.run_blocking(&self.core, read).await;
+        result.unwrap_or_else(|| Err(self.store.backend().store_error("this node has stopped")))
     }
 
     /// Stores the follower if it is new, and returns the last record that it has confirmed.

@@ -98,6 +98,11 @@ impl Session for PostgresSession {
             [WriteOp::Index { kind, name, change }] => {
                 self.backend.write_index(kind, name, change.clone()).await?.into()
             }
+            [WriteOp::Forget { journal, follower }, ..] => {
+                let args = vec![Arg::text(escape(journal)), Arg::text(escape(follower))];
+                self.call(AWAIT_REGISTRATIONS, args).await?;
+                return self.writer.write(ops).await;
+            }
             _ => {
                 self.backend.expiry.include(&ops);
                 if ops.iter().any(continues_position) {
@@ -248,6 +253,13 @@ impl EntityStorage for PostgresSession {
 }
 
 const DELETE: &str = "SELECT tellwire.delete_3($1)";
-const FOLLOW: &str = "SELECT tellwire.follow_2($1, $2)";
+/// A registration holds an advisory lock until its commit, because a removal cannot see the new row
+/// before then.
+const FOLLOW: &str = "SELECT tellwire.follow_2($1, $2) \
+    FROM pg_advisory_xact_lock_shared(hashtextextended('tellwire follow/' || $1 || '/' || $2, 0))";
 const INSERT_FOLLOWER: &str = "INSERT INTO tellwire.confirmed (journal, follower, number) \
-    SELECT id, $2, $3 FROM tellwire.journals WHERE name = $1 ON CONFLICT DO NOTHING";
+    SELECT id, $2, $3 FROM tellwire.journals, \
+    pg_advisory_xact_lock_shared(hashtextextended('tellwire follow/' || $1 || '/' || $2, 0)) \
+    WHERE name = $1 ON CONFLICT DO NOTHING";
+const AWAIT_REGISTRATIONS: &str =
+    "SELECT FROM pg_advisory_xact_lock(hashtextextended('tellwire follow/' || $1 || '/' || $2, 0))";

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tellwire::Node;
 #[cfg(feature = "admin")]
 use tellwire::diagnostic::{Code, Diagnostic, Subject};
-use tellwire::journal::{Committed, Journal, JournalError, Store};
+use tellwire::journal::{Committed, Follower, Journal, JournalError, Store};
 use tellwire::lease::{Lease, Taken};
 use tellwire::node::Context;
 use tellwire::testkit::{Postgres, reserve_port};
@@ -303,28 +303,80 @@ async fn fold_and_forget_work_across_nodes() {
     assert!(!within("the follower to stop", follower.when_confirmed(1)).await);
 }
 
+/// Counts the registrations of followers that the server is executing.
+const REGISTERING: &str = "SELECT count(*) FROM pg_stat_activity \
+    WHERE datname = current_database() AND state = 'active' \
+    AND query LIKE '%tellwire.follow_%' AND pid <> pg_backend_pid()";
+
+/// Starts a follower, and returns while its registration is still uncommitted.
+async fn follow_slowly(url: &str, node: &Node, journal: &Journal<u64>) -> Follower {
+    let run = |sql: &str| server().unwrap().run(url, sql).unwrap();
+    journal.append(&1).await.unwrap();
+    run("CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS \
+        'BEGIN PERFORM pg_sleep(2); RETURN NULL; END'; \
+        CREATE TRIGGER slow AFTER INSERT ON tellwire.confirmed \
+        FOR EACH ROW EXECUTE FUNCTION slow()");
+    let follower = journal.follow(&node.resolve("/user/absent").unwrap()).start().unwrap();
+    until("the registration to begin", || {
+        run(&format!("{REGISTERING} AND wait_event = 'PgSleep'")) != "0"
+            || run("SELECT count(*) FROM tellwire.confirmed") != "0"
+    })
+    .await;
+    follower
+}
+
 /// A follower that came back would keep `Retention::UntilConfirmed` from deleting any record.
 #[tokio::test]
 async fn follower_removed_during_its_registration_stays_removed() {
     let (Some(server), Some(url)) = (server(), database()) else { return };
     let run = |sql: &str| server.run(&url, sql).unwrap();
     let (node, journal) = numbers(&url).await;
-    journal.append(&1).await.unwrap();
-    run("CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS \
-        'BEGIN PERFORM pg_sleep(2); RETURN NULL; END'; \
-        CREATE TRIGGER slow AFTER INSERT ON tellwire.confirmed \
-        FOR EACH ROW EXECUTE FUNCTION slow()");
-    let registering = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() \
-        AND state = 'active' AND query LIKE '%tellwire.follow_%' AND pid <> pg_backend_pid()";
-
-    let follower = journal.follow(&node.resolve("/user/absent").unwrap()).start().unwrap();
-    until("the registration to begin", || {
-        run(registering) != "0" || run("SELECT count(*) FROM tellwire.confirmed") != "0"
-    })
-    .await;
+    let follower = follow_slowly(&url, &node, &journal).await;
     assert_eq!(journal.remove_follower(follower.name()).await, Ok(true));
-    until("the registration to end", || run(registering) == "0").await;
+    until("the registration to end", || run(REGISTERING) == "0").await;
     assert_eq!(run("SELECT count(*) FROM tellwire.confirmed"), "0");
+}
+
+#[tokio::test]
+async fn follower_removed_by_another_node_during_its_registration_stays_removed() {
+    let (Some(server), Some(url)) = (server(), database()) else { return };
+    let run = |sql: &str| server.run(&url, sql).unwrap();
+    let (node, journal) = numbers(&url).await;
+    let (_other_node, other) = numbers(&url).await;
+    let follower = follow_slowly(&url, &node, &journal).await;
+    follower.stop();
+    let removed = other.remove_follower(follower.name()).await;
+    until("the registration to end", || run(REGISTERING) == "0").await;
+    assert_eq!(run("SELECT count(*) FROM tellwire.confirmed"), "0");
+    assert_eq!(removed, Ok(true));
+}
+
+/// Starts the follower `reader` of an actor that does not exist.
+fn absent_reader(node: &Node, journal: &Journal<u64>) -> Follower {
+    journal.follow(&node.resolve("/user/absent").unwrap()).named("reader").start().unwrap()
+}
+
+#[tokio::test]
+async fn standby_does_not_register_a_removed_follower_again() {
+    let (Some(server), Some(url)) = (server(), database()) else { return };
+    let run = |sql: &str| server.run(&url, sql).unwrap();
+    let followers = || run("SELECT count(*) FROM tellwire.confirmed");
+    let (first_node, first) = numbers(&url).await;
+    let (second_node, second) = numbers(&format!("{url}?application_name=standby")).await;
+    first.append(&1).await.unwrap();
+    let _active = absent_reader(&first_node, &first);
+    until("the registration", || followers() == "1").await;
+    let standby = absent_reader(&second_node, &second);
+    let asking = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() \
+        AND application_name = 'standby' AND query LIKE '%tellwire.take_%'";
+    until("the standby to ask for the lease", || run(asking) != "0").await;
+
+    assert_eq!(first.remove_follower("reader").await, Ok(true));
+    assert!(!within("the standby to stop", standby.when_confirmed(1)).await);
+    assert_eq!(followers(), "0");
+
+    let _restarted = absent_reader(&second_node, &second);
+    until("the new registration", || followers() == "1").await;
 }
 
 /// Guarantee: follower-takeover.
