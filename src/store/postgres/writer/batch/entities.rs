@@ -22,6 +22,8 @@ pub(super) struct Entities {
 
 struct Row {
     write: i32,
+    /// The index of the operation in its write, which keeps the state.
+    place: usize,
     step: &'static str,
     kind: Arc<str>,
     shard: u16,
@@ -29,7 +31,6 @@ struct Row {
     /// `None` if the stored state does not matter.
     key: Option<Arc<str>>,
     base: Option<Version>,
-    state: Option<EncodedState>,
     entries: Option<Entries>,
 }
 
@@ -44,57 +45,35 @@ impl Entities {
         entity_of(op).is_some_and(|entity| self.keys.contains(&entity))
     }
 
-    /// Adds an operation on an entity or a shard, and ignores other operations.
-    pub(super) fn push(&mut self, write: i32, op: WriteOp) {
-        self.keys.extend(entity_of(&op));
-        let row = match op {
-            WriteOp::BeginEpoch { kind, shard, epoch, key } => Row {
-                write,
-                step: "claim",
-                kind,
-                shard,
-                epoch,
-                key,
-                base: None,
-                state: None,
-                entries: None,
-            },
-            WriteOp::CheckEntity { kind, shard, epoch, key, base } => {
-                let key = base.map(|_| key);
-                Row {
-                    write,
-                    step: "check",
-                    kind,
-                    shard,
-                    epoch,
-                    key,
-                    base,
-                    state: None,
-                    entries: None,
-                }
+    /// Adds an operation on an entity or a shard. Returns `false` for other operations.
+    pub(super) fn push(&mut self, write: i32, place: usize, op: &WriteOp) -> bool {
+        let (WriteOp::BeginEpoch { kind, shard, epoch, .. }
+        | WriteOp::CheckEntity { kind, shard, epoch, .. }
+        | WriteOp::WriteEntity { kind, shard, epoch, .. }) = op
+        else {
+            return false;
+        };
+        let (step, key, base, entries) = match op {
+            WriteOp::BeginEpoch { key, .. } => ("claim", key.clone(), None, None),
+            WriteOp::CheckEntity { key, base, .. } => {
+                ("check", base.map(|_| Arc::clone(key)), *base, None)
             }
-            WriteOp::WriteEntity { kind, shard, epoch, key, base, state, entries } => {
-                let step = match (base, &state) {
+            WriteOp::WriteEntity { key, base, state, entries, .. } => {
+                let step = match (*base, state) {
                     (Version::NONE, None) => "check",
                     (Version::NONE, Some(_)) => "insert",
                     (_, None) => "delete",
                     (_, Some(_)) => "update",
                 };
-                Row {
-                    write,
-                    step,
-                    kind,
-                    shard,
-                    epoch,
-                    key: Some(key),
-                    base: Some(base),
-                    state,
-                    entries,
-                }
+                (step, Some(Arc::clone(key)), Some(*base), entries.clone())
             }
-            _ => return,
+            _ => return false,
         };
-        self.rows.push(row);
+        self.keys.extend(entity_of(op));
+        let kind = Arc::clone(kind);
+        let (shard, epoch) = (*shard, *epoch);
+        self.rows.push(Row { write, place, step, kind, shard, epoch, key, base, entries });
+        true
     }
 
     /// Sorts the rows, so that all nodes lock shards in the same order and cannot deadlock.
@@ -121,13 +100,15 @@ impl Entities {
         vec![Arg::texts(known), Arg::texts(lists), Arg::flags(unchanged)]
     }
 
-    pub(super) fn into_args(self) -> Vec<Arg> {
+    /// Returns the fields of `entities_3`. `writes` are those of the batch.
+    pub(super) fn into_args(self, writes: &[(Vec<WriteOp>, bool)]) -> Vec<Arg> {
         if self.rows.is_empty() {
             return Vec::new();
         }
         let rows = || self.rows.iter();
         let keys = || rows().map(|row| row.key.as_deref());
-        let formats = rows().map(|row| Some(format::split(&row.state.as_ref()?.0)));
+        let states = || rows().map(|row| row.state(writes));
+        let formats = states().map(|state| Some(format::split(&state?.0)));
         let formats: Vec<_> = formats.collect();
         vec![
             Arg::indexes(rows().map(|row| row.write).collect()),
@@ -140,8 +121,17 @@ impl Entities {
             Arg::maybe_numbers(rows().map(|row| Some(row.base?.0))),
             Arg::escaped(formats.iter().map(|format| format.map(|(wire_name, _)| wire_name))),
             Arg::escaped(formats.iter().map(|format| format.and_then(|(_, hashes)| hashes))),
-            Arg::maybe_messages(rows().map(|row| Some(&row.state.as_ref()?.1))),
+            Arg::maybe_messages(states().map(|state| Some(&state?.1))),
         ]
+    }
+}
+
+impl Row {
+    fn state<'a>(&self, writes: &'a [(Vec<WriteOp>, bool)]) -> Option<&'a EncodedState> {
+        // SQL counts the writes from 1.
+        let (ops, _) = writes.get(usize::try_from(self.write - 1).ok()?)?;
+        let WriteOp::WriteEntity { state, .. } = ops.get(self.place)? else { return None };
+        state.as_ref()
     }
 }
 

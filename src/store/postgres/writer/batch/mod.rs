@@ -99,9 +99,11 @@ impl Batch {
         let is_best_effort = done.is_none();
         self.callers.push((done, queued_at));
         let write = sql_index(self.callers.len());
-        for op in &ops {
+        for (place, op) in ops.iter().enumerate() {
             self.bytes += op.size();
-            self.add_op(write, op.clone());
+            if !self.entities.push(write, place, op) {
+                self.add_op(write, op.clone());
+            }
         }
         self.writes.push((ops, is_best_effort));
     }
@@ -132,11 +134,6 @@ impl Batch {
 
     fn add_op(&mut self, write: i32, op: WriteOp) {
         match op {
-            WriteOp::BeginEpoch { .. }
-            | WriteOp::WriteEntity { .. }
-            | WriteOp::CheckEntity { .. } => {
-                self.entities.push(write, op);
-            }
             WriteOp::Pending { kind, key, change } => {
                 self.messages.push(write, &kind, &key, change)
             }
@@ -214,7 +211,7 @@ impl Batch {
         self.entities.sort();
         let entries = self.entities.entry_args();
         let parts = [
-            ("entities_3", mem::take(&mut self.entities).into_args()),
+            ("entities_3", mem::take(&mut self.entities).into_args(&self.writes)),
             ("messages_3", mem::take(&mut self.messages).into_args()),
             ("positions_3", self.positions.args()),
             ("appends_3", self.appends.take_args()),
