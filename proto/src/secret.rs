@@ -17,6 +17,7 @@
 //! cannot be replayed later or used by another node.
 
 use std::fmt;
+use std::net::SocketAddr;
 
 use hmac::{Hmac, Mac};
 use serde::{Deserialize, Serialize};
@@ -75,6 +76,11 @@ pub enum Side {
     Dialler,
     /// The node that accepted the connection.
     Acceptor,
+    /// The node that opened the connection, when it proves the secret of the acceptor's user.
+    SameUser {
+        /// The socket address to which the node has connected, or `None` if any route is allowed.
+        dialled: Option<SocketAddr>,
+    },
 }
 
 /// A random nonce.

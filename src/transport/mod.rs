@@ -41,7 +41,7 @@ pub mod tls;
 #[cfg(all(unix, feature = "unix"))]
 pub mod unix;
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::{fmt, io};
 
 use async_trait::async_trait;
@@ -208,6 +208,7 @@ pub struct Link {
     peer_names: Option<PeerNames>,
     is_local: bool,
     is_loopback: bool,
+    listener_socket: Option<SocketAddr>,
 }
 
 /// The read and write halves of a bidirectional byte stream, usable from different tasks.
@@ -223,8 +224,16 @@ impl Link {
         let reader = Box::new(reader);
         let writer = Box::new(writer);
         let remote = remote.into();
-        let (is_local, is_loopback) = (false, false);
-        Self { reader, writer, bulk: None, remote, peer_names: None, is_local, is_loopback }
+        Self {
+            reader,
+            writer,
+            bulk: None,
+            remote,
+            peer_names: None,
+            is_local: false,
+            is_loopback: false,
+            listener_socket: None,
+        }
     }
 
     /// Adds a second stream, which the node uses for bulk messages.
@@ -266,6 +275,20 @@ impl Link {
             local_ip.is_some_and(|local_ip| local_ip.to_canonical() == remote_ip.to_canonical());
         let link = self.at_host(remote_ip);
         Self { is_local: link.is_local || is_same_ip, ..link }
+    }
+
+    /// Records the socket address of the listening side, as this side of the connection sees it.
+    #[cfg(feature = "tcp")]
+    #[must_use]
+    pub(crate) fn with_listener_socket(self, socket: Option<SocketAddr>) -> Self {
+        let canonical = |socket: SocketAddr| (socket.ip().to_canonical(), socket.port()).into();
+        Self { listener_socket: socket.map(canonical), ..self }
+    }
+
+    /// Returns the socket address of the listening side, if the link is a plain TCP connection. The
+    /// two sides see different addresses if a proxy is between them.
+    pub(crate) fn listener_socket(&self) -> Option<SocketAddr> {
+        self.listener_socket
     }
 
     /// Returns whether the other side is known to be on this machine.

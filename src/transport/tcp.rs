@@ -274,7 +274,7 @@ impl Transport for TcpTransport {
     async fn dial(&self, to: &Address) -> Result<Link, TransportError> {
         TransportError::check_scheme(SCHEME, to.scheme())?;
         let (stream, remote) = self.connect_to(to).await?;
-        Ok(link(stream, remote))
+        Ok(link(stream, remote).with_listener_socket(Some(remote)))
     }
 
     async fn places(&self, address: &Address) -> Vec<Address> {
@@ -338,7 +338,8 @@ impl Listener for TcpAcceptor {
 
     async fn accept(&mut self) -> Result<Link, TransportError> {
         let (stream, remote) = self.accept_stream().await?;
-        Ok(link(stream, remote))
+        let local = stream.local_addr().ok();
+        Ok(link(stream, remote).with_listener_socket(local))
     }
 }
 

@@ -15,6 +15,8 @@ mod deduplication;
 mod diagnostics;
 mod directory;
 mod entities;
+#[cfg(unix)]
+mod forwarding;
 mod json_output;
 #[cfg(target_os = "linux")]
 mod kubernetes;

@@ -58,6 +58,7 @@ pub(crate) async fn run(
     let closing = core.tasks.closing.clone();
     let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
     let is_plaintext = core.privacy(listener.endpoint().scheme()) == Some(Privacy::Plaintext);
+    let bound_socket = proof::assumed_socket(listener.endpoint());
     // The time of the last accept error, for as long as the problem is active.
     let mut failed_at = None;
     loop {
@@ -75,7 +76,8 @@ pub(crate) async fn run(
         match accepted.unwrap_or_else(|| Err(TransportError::Accept { source: source() })) {
             Ok(link) => {
                 backoff.reset();
-                let arrival = Arrival { is_plaintext, is_local: link.is_local() };
+                let socket = link.listener_socket().unwrap_or(bound_socket);
+                let arrival = Arrival { is_plaintext, is_local: link.is_local(), socket };
                 admit(&core, &handshakes, link, arrival);
                 // Let an evicted handshake close its link before more links are accepted.
                 tokio::task::yield_now().await;
@@ -148,6 +150,7 @@ async fn handshake(core: Arc<Core>, mut link: Link, arrival: Arrival, slot: Conn
                 secret_proof: secret_check,
                 remote_host,
                 is_local: arrival.is_local,
+                proved_socket: None,
             };
             hand_over(core, AcceptedLink { hello, existing_uid: linked_uid, link: new_link }).await;
         }

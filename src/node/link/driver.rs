@@ -345,6 +345,7 @@ impl Driver {
         let peer_names = dialled.peer_names().cloned();
         let is_local = dialled.is_local();
         let must_verify_listener = self.core.must_verify_listener(&self.peer.address, &dialled);
+        let proved_socket = self.core.proved_socket(&self.peer.address, &dialled);
         let bulk = dialled.take_bulk_stream();
         let (reader, writer) = dialled.split();
         let decoder = FrameDecoder::new(MAX_HANDSHAKE_FRAME_BYTES);
@@ -361,6 +362,7 @@ impl Driver {
             secret_proof: secret_check,
             remote_host,
             is_local,
+            proved_socket,
         };
         self.start_link(link, new_link);
         if let Some(handle) = self.links.get_mut(&link) {

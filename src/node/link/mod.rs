@@ -31,6 +31,7 @@ mod reporter;
 mod writer;
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -117,6 +118,7 @@ struct LinkContext {
     peer_names: Option<PeerNames>,
     is_dialled: bool,
     is_local: bool,
+    proved_socket: Option<SocketAddr>,
 }
 
 impl LinkHandle {
@@ -138,6 +140,7 @@ impl LinkHandle {
             secret_proof: secret_check,
             remote_host,
             is_local,
+            proved_socket,
         } = new_link;
         let has_bulk_stream = bulk.is_some();
         let (bulk_reader, bulk_writer) = bulk.unzip();
@@ -156,6 +159,7 @@ impl LinkHandle {
             peer_names: peer_names.clone(),
             is_dialled,
             is_local,
+            proved_socket,
         };
         let writing = writer::write(context.clone(), (writer, bulk_writer), has_written);
         let read_half = ReadHalf::new(reader, bulk_reader, decoder, handshake);

@@ -56,6 +56,7 @@ impl Core {
         let names = link.peer_names().cloned();
         let secrets = self.offered_secrets(address, names.as_ref(), link.is_local());
         let mut is_unverified = self.must_verify_listener(address, &link);
+        let socket = self.proved_socket(address, &link);
         let (mut reader, mut writer) = link.split();
         self.send_hello(address, secrets, &mut writer).await?;
         let mut decoder = FrameDecoder::new(MAX_HANDSHAKE_FRAME_BYTES);
@@ -75,7 +76,7 @@ impl Core {
             });
             match reply.await? {
                 HandshakeReply::Proof(ProofPdu::Challenge { from, number }) => {
-                    let (_, pdu) = answer_challenge(self, secrets, address, from, number)?;
+                    let (_, pdu) = answer_challenge(self, secrets, address, socket, from, number)?;
                     write_proof(&pdu, &mut writer).await?;
                     missing_proof = missing_proof.and(Some(Refusal::OtherSecret));
                 }

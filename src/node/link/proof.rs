@@ -3,13 +3,14 @@
 //! The exchange follows the `Hello`. This module implements both the acceptor's side and the
 //! dialler's side.
 
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::Ordering;
 
 use tokio::io::AsyncWriteExt;
 
 use super::hello::{HelloError, read_frame};
 use super::{LinkContext, LinkControl};
-use crate::address::{Address, UniqueAddress};
+use crate::address::{Address, Endpoint, UniqueAddress};
 use crate::association::control::{Hello, Refusal};
 use crate::deterministic::fill_random;
 use crate::diagnostic::Code;
@@ -28,6 +29,8 @@ pub(super) struct Arrival {
     pub(super) is_plaintext: bool,
     /// Whether the dialler is known to be on this machine.
     pub(super) is_local: bool,
+    /// The socket address at which this node has accepted the link.
+    pub(super) socket: SocketAddr,
 }
 
 impl Arrival {
@@ -35,6 +38,24 @@ impl Arrival {
     pub(super) fn needs_user_secret(self, core: &Core) -> bool {
         self.is_plaintext && core.secrets.is_user_required()
     }
+
+    /// Returns the socket addresses that the dialler's proof of the user's secret may name: the one
+    /// that has accepted the link, and the advertised one, which may belong to a proxy.
+    fn own_sockets(self, advertised: &Address) -> impl Iterator<Item = SocketAddr> {
+        let advertised_ip = match advertised.host() {
+            "localhost" => Some(self.socket.ip()),
+            host => host.parse().ok(),
+        };
+        let advertised = advertised_ip.map(|ip| SocketAddr::new(ip, advertised.port()));
+        std::iter::once(self.socket).chain(advertised)
+    }
+}
+
+/// Returns the socket address at which a listener accepts local links, for a custom transport that
+/// does not report the address.
+pub(super) fn assumed_socket(bound: &Endpoint) -> SocketAddr {
+    let ip = bound.host().parse::<IpAddr>().ok().filter(|ip| !ip.is_unspecified());
+    SocketAddr::new(ip.unwrap_or(Ipv4Addr::LOCALHOST.into()), bound.port())
 }
 
 /// Runs the acceptor's side of the exchange: challenges the dialler, verifies the dialler's proof,
@@ -71,7 +92,8 @@ pub(super) async fn exchange(
     let dialler = hello.from.clone();
     let nonces = (own_nonce, nonce);
     let greeting = Greeting { dialler, acceptor, versions, numbers: nonces };
-    let Verdict { proved, has_shared, reply } = secrets.verify(&greeting, &codes);
+    let own_sockets = arrival.own_sockets(core.address());
+    let Verdict { proved, has_shared, reply } = secrets.verify(&greeting, own_sockets, &codes);
     let proof = match proved {
         Proved::Shared => SecretProof::Verified(greeting.dialler),
         Proved::Nothing if is_required => return Ok(Err(secrets.refusal(has_shared))),
@@ -120,6 +142,17 @@ impl Core {
             && is_in_scope()
     }
 
+    /// Returns the socket address that this node's proof of the user's secret names on a link that
+    /// it has dialled to `to`. The proof is then useless to a process that forwards it elsewhere.
+    pub(super) fn proved_socket(&self, to: &Address, link: &Link) -> Option<SocketAddr> {
+        // A program's own transport may choose a proxy. The command's transport dials another port
+        // only because the listener there has claimed to be `to`.
+        link.listener_socket().filter(|socket| {
+            self.secrets.always_verifies()
+                || self.secrets.verifies_listeners() && socket.port() == to.port()
+        })
+    }
+
     fn is_plaintext(&self, to: &Address, names: Option<&PeerNames>) -> bool {
         names.is_none() && self.privacy(to.scheme()) != Some(Privacy::Local)
     }
@@ -158,7 +191,9 @@ impl DiallerExchange {
         let secrets = core.offered_secrets(&peer.address, peer_names.as_ref(), *is_local);
         match (pdu, &self.0) {
             (ProofPdu::Challenge { from, number: nonce }, None) => {
-                let (greeting, pdu) = answer_challenge(core, secrets, &peer.address, from, nonce)?;
+                let socket = context.proved_socket;
+                let (greeting, pdu) =
+                    answer_challenge(core, secrets, &peer.address, socket, from, nonce)?;
                 frame::encode_proof(&pdu, &mut shared.control.lock())?;
                 shared.cork.wake();
                 shared.has_secret.store(secrets.shared.is_some(), Ordering::Release);
@@ -188,6 +223,7 @@ pub(super) fn answer_challenge(
     core: &Core,
     secrets: LinkSecrets<'_>,
     dialled: &Address,
+    socket: Option<SocketAddr>,
     acceptor: UniqueAddress,
     peer_nonce: Number,
 ) -> Result<(Greeting, ProofPdu), FrameFault> {
@@ -201,7 +237,7 @@ pub(super) fn answer_challenge(
     let versions = (versions.min_version, versions.max_version);
     let greeting =
         Greeting { dialler: core.local(), acceptor, versions, numbers: (peer_nonce, own_nonce) };
-    let codes = secrets.answer(&greeting);
+    let codes = secrets.answer(&greeting, socket);
     Ok((greeting, ProofPdu::Answer { number: own_nonce, codes }))
 }
 

@@ -1,6 +1,7 @@
 //! Driver inputs: the events and commands that links, the cluster and node shutdown send to an
 //! association's driver.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -75,6 +76,8 @@ pub(crate) struct NewLink {
     pub(crate) remote_host: Option<String>,
     /// Whether the peer is known to be on this machine.
     pub(crate) is_local: bool,
+    /// The socket address that this node's proof of the user's secret names, on a dialled link.
+    pub(crate) proved_socket: Option<SocketAddr>,
 }
 
 /// The result of the shared secret exchange with an admitted dialer.

@@ -7,11 +7,15 @@
 //!   dials, because any user can bind a free port. All other nodes offer it.
 //!
 //! Both use the same exchange. A dialler sends the proofs of its shared secret, [`END_OF_SHARED`],
-//! and the proofs of its user's secret. An acceptor without a shared secret sends the marker after
-//! its proof. To a node that does not know the marker, it is a proof that does not match.
+//! and the proofs of its user's secret. The latter also cover the dialled socket address, so that
+//! another user cannot forward them from a port of their own.
+//!
+//! An acceptor without a shared secret sends the marker after its proof. To a node that does not
+//! know the marker, it is a proof that does not match.
 
 mod user;
 
+use std::net::SocketAddr;
 use std::sync::OnceLock;
 
 use parking_lot::Mutex;
@@ -31,6 +35,7 @@ pub(crate) struct Secrets {
     user: OnceLock<UserSecret>,
     is_user_required: bool,
     verifies_listeners: bool,
+    always_verifies: bool,
     /// The addresses beyond loopback to which unverified listeners have referred this node.
     redirects: Mutex<HashSet<Address>>,
 }
@@ -102,7 +107,8 @@ impl Secrets {
             );
         }
         let user = user.map(OnceLock::from).unwrap_or_default();
-        Ok(Self { shared, user, is_user_required, verifies_listeners, redirects: Mutex::default() })
+        let redirects = Mutex::default();
+        Ok(Self { shared, user, is_user_required, verifies_listeners, always_verifies, redirects })
     }
 
     /// Returns whether every peer must know the shared secret.
@@ -118,6 +124,11 @@ impl Secrets {
     /// Returns whether a dialled plaintext listener on loopback must prove a secret.
     pub(crate) fn verifies_listeners(&self) -> bool {
         self.verifies_listeners
+    }
+
+    /// Returns whether this node is the command's client, without `--allow-plaintext`.
+    pub(crate) fn always_verifies(&self) -> bool {
+        self.always_verifies
     }
 
     /// Records that a listener which must prove a secret has referred this node to `address`.
@@ -152,9 +163,13 @@ impl Secrets {
         error.with_message(message).with_summary(summary, detail)
     }
 
-    /// Returns a text that names the path of the user's secret, unless the node never uses it.
+    /// Returns a text that explains the user's secret, unless the node never uses it.
     pub(crate) fn hint(&self) -> Option<String> {
-        (!self.is_shared_required()).then(|| UserSecret::describe(self.user.get()))
+        if self.is_shared_required() {
+            let hint = "a user's secret file needs `--allow-plaintext` behind a port forward";
+            return self.always_verifies.then(|| hint.to_owned());
+        }
+        Some(UserSecret::describe(self.user.get()))
     }
 
     fn user(&self) -> Option<&UserSecret> {
@@ -167,29 +182,38 @@ impl LinkSecrets<'_> {
         self.shared.is_none() && self.user.is_none()
     }
 
-    /// Returns the dialler's proofs.
-    pub(crate) fn answer(self, greeting: &Greeting) -> Vec<Code> {
-        let codes_of = |secret: &SharedSecret| secret.codes(Side::Dialler, greeting);
-        let mut codes = self.shared.map(codes_of).unwrap_or_default();
-        if let Some(user) = self.user {
-            codes.push(END_OF_SHARED);
-            codes.extend(codes_of(user));
+    /// Returns the dialler's proofs. With `dialled`, the proofs of the user's secret are valid only
+    /// for a node at that socket address.
+    pub(crate) fn answer(self, greeting: &Greeting, dialled: Option<SocketAddr>) -> Vec<Code> {
+        let shared_codes = self.shared.map(|secret| secret.codes(Side::Dialler, greeting));
+        let mut codes = shared_codes.unwrap_or_default();
+        codes.push(END_OF_SHARED);
+        // An operator may pass the file of the acceptor's user as a shared secret.
+        for secret in self.user.into_iter().chain(self.shared) {
+            codes.extend(secret.codes(Side::SameUser { dialled }, greeting));
         }
         codes
     }
 
-    /// Verifies the dialler's proofs.
-    pub(crate) fn verify(self, greeting: &Greeting, codes: &[Code]) -> Verdict {
+    /// Verifies the dialler's proofs, for a node at the socket addresses `own_sockets`.
+    pub(crate) fn verify(
+        self,
+        greeting: &Greeting,
+        own_sockets: impl Iterator<Item = SocketAddr>,
+        codes: &[Code],
+    ) -> Verdict {
         let mut parts = codes.split(|code| *code == END_OF_SHARED);
         let shared_codes = parts.next().unwrap_or_default();
         let user_codes = parts.next().unwrap_or_default();
-        let check = |secret: Option<&SharedSecret>, codes| {
-            let known = secret?.proved(Side::Dialler, greeting, codes)?;
+        let check = |secret: Option<&SharedSecret>, side, codes| {
+            let known = secret?.proved(side, greeting, codes)?;
             Some(known.codes(Side::Acceptor, greeting))
         };
-        // An operator may pass the file of this node's user as a shared secret.
-        let check_user = || check(self.user, user_codes).or_else(|| check(self.user, shared_codes));
-        let (proved, mut reply) = check(self.shared, shared_codes)
+        let check_user = || {
+            let mut allowed = own_sockets.map(Some).chain([None]);
+            allowed.find_map(|dialled| check(self.user, Side::SameUser { dialled }, user_codes))
+        };
+        let (proved, mut reply) = check(self.shared, Side::Dialler, shared_codes)
             .map(|reply| (Proved::Shared, reply))
             .or_else(|| check_user().map(|reply| (Proved::User, reply)))
             .unwrap_or((Proved::Nothing, Vec::new()));

@@ -69,7 +69,8 @@ impl UserSecret {
         };
         format!(
             "without a shared secret, processes on loopback connect only if they have the same \
-             secret file (TELLWIRE_SECRET_FILE), and this process {source}"
+             secret file (TELLWIRE_SECRET_FILE), and this process {source}; a connection through a \
+             port forward also needs `allow_plaintext` (`--allow-plaintext` for the command)"
         )
     }
 }
