@@ -122,7 +122,8 @@ codes! {
     /// from the API server" in `docs/reference/cluster.md`.
     SeedLookupFailed "seed.lookup_failed" "seed lookup failed",
 
-    /// The members file cannot be written.
+    /// The members file cannot be written, so the node does not vote, and singletons and entities
+    /// may wait.
     ///
     /// Remedy: Check the disk and the permissions.
     NodeMembersFileFailed "node.members_file_failed" "members file cannot be written",
