@@ -279,13 +279,13 @@ mod manual {
     #[cfg(all(feature = "cron", feature = "entities", feature = "store", feature = "testkit"))]
     #[doc = include_str!("../docs/guides/time.md")]
     struct GuidesTime;
-    #[cfg(all(feature = "derive", feature = "entities", feature = "store"))]
+    #[cfg(all(feature = "entities", feature = "store"))]
     #[doc = include_str!("../docs/guides/tasks.md")]
     struct GuidesTasks;
     #[cfg(all(feature = "entities", feature = "store"))]
     #[doc = include_str!("../docs/guides/reading.md")]
     struct GuidesReading;
-    #[cfg(all(feature = "derive", feature = "postgres", feature = "simulation"))]
+    #[cfg(all(feature = "postgres", feature = "simulation"))]
     #[doc = include_str!("../docs/guides/stored-data.md")]
     struct GuidesStoredData;
     #[cfg(feature = "store")]
