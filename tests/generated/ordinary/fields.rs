@@ -103,6 +103,7 @@ fn aliases_in_large_collections_pass_but_hide_no_renamed_field() {
 }
 
 /// Returns whether a value passes as a state, and as another stored value.
+#[expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 fn check(format: &str, json: &str) -> [bool; 2] {
     let registry = CodecRegistry::from_tables(&[TABLE]).unwrap();
     [Usage::State, Usage::Stored].map(|usage| {
