@@ -113,7 +113,7 @@ async fn replace_accepts_keys_that_the_type_reads_but_does_not_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tell_and_ask_warn_of_ignored_keys() {
+async fn tell_and_ask_refuse_ignored_keys() {
     let orders = Orders::start(|builder| builder).await;
     let without_admin = Node::builder("Shop").listen("tcp://127.0.0.1:0").start().await.unwrap();
     for node in [&orders.shop.nodes[1], &without_admin] {
@@ -121,13 +121,16 @@ async fn tell_and_ask_warn_of_ignored_keys() {
         node.spawn("/user/count", count).unwrap();
     }
     for verb in ["tell", "ask"] {
-        for (message, is_reported) in [(r#"{"Units":1}"#, true), (r#"{"units":1}"#, false)] {
+        for (message, is_refused) in [
+            (r#"{"Units":1}"#, true),
+            (r#"{"Units":1} --ignore-unknown-fields"#, false),
+            (r#"{"units":1}"#, false),
+        ] {
             let command = format!("{verb} /user/count typed.v1.Item {message}");
             let output = run(&orders, &command).await;
-            let warning = text(&output.stderr);
-            assert!(output.status.success(), "{command}: {warning}");
-            assert_eq!(warning.contains("`Units`"), is_reported, "{command}: {warning}");
-            assert_eq!(warning.is_empty(), !is_reported, "{command}: {warning}");
+            let error = text(&output.stderr);
+            assert_eq!(output.status.code(), Some(if is_refused { 4 } else { 0 }), "{command}");
+            assert_eq!(error.contains("`Units`"), is_refused, "{command}: {error}");
             run_ok(&arguments(without_admin.address().as_str(), &command)).await;
         }
     }

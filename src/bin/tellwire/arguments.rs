@@ -105,6 +105,9 @@ pub(crate) struct MessageArgs {
     /// Send to the entity with this key; the path then names the kind, as in /entity/cart
     #[arg(long, value_name = "KEY")]
     pub(crate) entity: Option<String>,
+    /// Send the message even if its Rust type does not have some of the keys
+    #[arg(long)]
+    pub(crate) ignore_unknown_fields: bool,
 }
 
 #[derive(Debug, Subcommand)]

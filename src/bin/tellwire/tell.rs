@@ -15,14 +15,14 @@ use crate::arguments::MessageArgs;
 use crate::connection::Connection;
 use crate::error::CliError;
 use crate::json_text::{compact, indented};
-use crate::output::{lines, notice};
+use crate::output::lines;
 
 pub(crate) async fn tell(connection: &Connection, args: &MessageArgs) -> Result<(), CliError> {
     let actor = resolve_actor(connection, args)?;
     let (name, message) = encode(args)?;
     let mut dead_letters = connection.node.dead_letters();
     connection.wait_for_link().await?;
-    warn_of_ignored_keys(connection, &name, &message).await;
+    refuse_ignored_keys(connection, args, &name, &message).await?;
     actor.tell_encoded(&name, &message)?;
     if !connection.flush().await {
         return Err(CliError::NoAnswer(format!("{} did not accept the message", args.path)));
@@ -51,7 +51,7 @@ pub(crate) async fn ask(
     let mut actor = resolve_actor(connection, args)?;
     let (name, message) = encode(args)?;
     connection.wait_for_link().await?;
-    warn_of_ignored_keys(connection, &name, &message).await;
+    refuse_ignored_keys(connection, args, &name, &message).await?;
     if let Some(key) = &args.entity {
         if let Some(kind_on_host) = connection.resolve_on_host(&args.path, key).await {
             actor = entity_at(kind_on_host, key).map_err(CliError::usage)?;
@@ -70,18 +70,26 @@ pub(crate) async fn ask(
     lines(&if as_json { compact(&text) } else { indented(&text) })
 }
 
-/// Warns if the node's type ignores a key of the message. The message is sent in any case, because
-/// a node may have no admin service.
-async fn warn_of_ignored_keys(connection: &Connection, wire_name: &str, message: &[u8]) {
-    let Ok(message) = std::str::from_utf8(message) else { return };
-    if !wire_name.starts_with("json:") || !message.contains('{') {
-        return;
+/// Fails if the node reports that its type ignores a key of the message. A node without the admin
+/// service reports nothing.
+async fn refuse_ignored_keys(
+    connection: &Connection,
+    args: &MessageArgs,
+    wire_name: &str,
+    message: &[u8],
+) -> Result<(), CliError> {
+    let Ok(message) = std::str::from_utf8(message) else { return Ok(()) };
+    if args.ignore_unknown_fields || !wire_name.starts_with("json:") || !message.contains('{') {
+        return Ok(());
     }
-    let query = timeout(CHECK_TIMEOUT, connection.admin.ignored_keys(wire_name, message));
-    if let Ok(Ok(paths)) = query.await {
-        for path in paths {
-            notice(&format!("warning: the node ignores the unknown field `{path}`"));
-        }
+    match timeout(CHECK_TIMEOUT, connection.admin.ignored_keys(wire_name, message)).await {
+        Ok(Ok(paths)) if !paths.is_empty() => Err(CliError::Refused(format!(
+            "the message was not sent, because {} has no field `{}`; correct the message, or pass \
+             --ignore-unknown-fields",
+            args.manifest,
+            paths.join("`, `")
+        ))),
+        _ => Ok(()),
     }
 }
 
