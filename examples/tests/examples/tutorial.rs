@@ -182,7 +182,7 @@ fn postgres_backed_auctions_fail_over_when_node_is_killed() {
     let host = wait_for("the host", || cluster.host(item));
     let survivor = (host + 1) % NODES;
     cluster.wait_for_members(survivor, NODES);
-    cluster.signal(host, "-STOP");
+    cluster.pause(host);
     let (interrupted, killed_at) = thread::scope(|scope| {
         let bid = scope.spawn(|| cluster.bid(survivor, item, "bob", 200).unwrap());
         thread::sleep(Duration::from_secs(1));
@@ -270,6 +270,17 @@ impl Cluster {
     fn signal(&self, node: usize, signal: &str) {
         let status = Command::new("kill").args([signal, &self.process_id(node)]).status();
         assert!(status.unwrap().success());
+    }
+
+    /// Pauses a node's process, which keeps running until one of its threads handles the signal.
+    fn pause(&self, node: usize) {
+        self.signal(node, "-STOP");
+        let arguments = ["-L", "-o", "stat=", "-p", &self.process_id(node)];
+        wait_for("all threads to stop", || {
+            let states = Command::new("ps").args(arguments).output().unwrap().stdout;
+            let states = String::from_utf8(states).unwrap();
+            states.lines().all(|state| state.starts_with('T')).then_some(())
+        });
     }
 
     pub(crate) fn kill(&self, node: usize) {
