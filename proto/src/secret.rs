@@ -81,6 +81,12 @@ pub enum Side {
         /// The socket address to which the node has connected, or `None` if any route is allowed.
         dialled: Option<SocketAddr>,
     },
+    /// The node that opened the connection, when it proves the shared secret at a socket address
+    /// that the acceptor does not advertise.
+    DiallerAt {
+        /// The socket address to which the node has connected.
+        dialled: SocketAddr,
+    },
 }
 
 /// A random nonce.

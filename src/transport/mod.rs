@@ -209,6 +209,7 @@ pub struct Link {
     is_local: bool,
     is_loopback: bool,
     listener_socket: Option<SocketAddr>,
+    is_rerouted: bool,
 }
 
 /// The read and write halves of a bidirectional byte stream, usable from different tasks.
@@ -233,6 +234,7 @@ impl Link {
             is_local: false,
             is_loopback: false,
             listener_socket: None,
+            is_rerouted: false,
         }
     }
 
@@ -289,6 +291,18 @@ impl Link {
     /// two sides see different addresses if a proxy is between them.
     pub(crate) fn listener_socket(&self) -> Option<SocketAddr> {
         self.listener_socket
+    }
+
+    /// Records that the link leads to a listener which only claims to have the dialled address. The
+    /// command-line tool uses such links.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn rerouted(self) -> Self {
+        Self { is_rerouted: true, ..self }
+    }
+
+    pub(crate) fn is_rerouted(&self) -> bool {
+        self.is_rerouted
     }
 
     /// Returns whether the other side is known to be on this machine.

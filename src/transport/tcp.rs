@@ -6,15 +6,18 @@
 //!
 //! Nagle's algorithm is disabled on both sides, because nodes already write in batches. Host names
 //! are resolved on every dial, so a peer that has moved is found at its new address. The addresses
-//! of a name are tried in order, 250 ms apart, until a connection succeeds.
+//! of a name are tried in order, 250 ms apart, until a connection succeeds. A listener binds every
+//! local address of its host name, so that no other process can answer under that name.
 
 pub(super) mod happy_eyeballs;
 mod resolver;
 
 use std::{
+    future::poll_fn,
     io,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     num::NonZeroU32,
+    task::{Context, Poll},
     time::Duration,
 };
 
@@ -169,6 +172,30 @@ impl TcpTransport {
         Err(last_error)
     }
 
+    /// Listens on the port of `first` at the other `addresses` that belong to this machine.
+    fn bind_others(
+        &self,
+        first: &TcpListener,
+        addresses: &[SocketAddr],
+    ) -> io::Result<Vec<TcpListener>> {
+        let first = first.local_addr()?;
+        let mut seen = vec![first.ip().to_canonical()];
+        let mut listeners = Vec::new();
+        for mut address in addresses.iter().copied() {
+            if seen.contains(&address.ip().to_canonical()) {
+                continue;
+            }
+            seen.push(address.ip().to_canonical());
+            address.set_port(first.port());
+            match self.bind(address) {
+                Ok(listener) => listeners.push(listener),
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse => return Err(error),
+                Err(error) => tracing::debug!(%address, %error, "skipped an address of the host"),
+            }
+        }
+        Ok(listeners)
+    }
+
     fn bind(&self, address: SocketAddr) -> io::Result<TcpListener> {
         let socket = self.settings.socket(address)?;
         // On Unix, `SO_REUSEADDR` lets a restarted node rebind its port while old links are in
@@ -189,11 +216,39 @@ impl TcpTransport {
         race(self.unresponsive.order(addresses), connect).await
     }
 
-    /// Listens on `endpoint` without checking the scheme.
+    /// Listens on one address of `endpoint` without checking the scheme.
+    #[cfg(feature = "tls")]
     pub(super) async fn bind_to(&self, endpoint: &Endpoint) -> Result<TcpAcceptor, TransportError> {
-        let addresses = self.resolve(endpoint.host(), endpoint.port()).await?;
-        let listener =
-            self.bind_first(&addresses).map_err(|source| bind_error(endpoint, source))?;
+        self.bind_one(endpoint, &self.resolve(endpoint.host(), endpoint.port()).await?)
+    }
+
+    /// Listens on every local address of `endpoint`. A process that held one of them could forward
+    /// a dialler's handshake to this node, and then take over the authenticated connection.
+    async fn bind_all(&self, endpoint: &Endpoint) -> Result<TcpAcceptor, TransportError> {
+        let mut addresses = self.resolve(endpoint.host(), endpoint.port()).await?;
+        if endpoint.host() == "localhost" {
+            // The resolver of a dialler may return both, even if this process's resolver does not.
+            addresses.push((Ipv4Addr::LOCALHOST, endpoint.port()).into());
+            addresses.push((Ipv6Addr::LOCALHOST, endpoint.port()).into());
+        }
+        // The system chooses a port that is free only at the first address.
+        let mut retries = if endpoint.port() == 0 { MAX_PORT_RETRIES } else { 0 };
+        loop {
+            let acceptor = self.bind_one(endpoint, &addresses)?;
+            match self.bind_others(&acceptor.listener, &addresses) {
+                Ok(others) => return Ok(TcpAcceptor { others, ..acceptor }),
+                Err(source) if retries == 0 => return Err(bind_error(endpoint, source)),
+                Err(_) => retries -= 1,
+            }
+        }
+    }
+
+    fn bind_one(
+        &self,
+        endpoint: &Endpoint,
+        addresses: &[SocketAddr],
+    ) -> Result<TcpAcceptor, TransportError> {
+        let listener = self.bind_first(addresses).map_err(|source| bind_error(endpoint, source))?;
         let bound = listener.local_addr().map_err(|source| bind_error(endpoint, source))?;
         if bound.ip().is_loopback()
             && endpoint.host() != "localhost"
@@ -208,7 +263,8 @@ impl TcpTransport {
             );
         }
         let settings = self.settings.clone();
-        Ok(TcpAcceptor { endpoint: endpoint.with_port(bound.port()), listener, settings })
+        let endpoint = endpoint.with_port(bound.port());
+        Ok(TcpAcceptor { endpoint, listener, others: Vec::new(), settings })
     }
 
     /// Connects to `to` without checking the scheme.
@@ -268,7 +324,7 @@ impl Transport for TcpTransport {
 
     async fn listen(&self, endpoint: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
         TransportError::check_scheme(SCHEME, endpoint.scheme())?;
-        Ok(Box::new(self.bind_to(endpoint).await?))
+        Ok(Box::new(self.bind_all(endpoint).await?))
     }
 
     async fn dial(&self, to: &Address) -> Result<Link, TransportError> {
@@ -305,6 +361,8 @@ impl Transport for TcpTransport {
 pub(super) struct TcpAcceptor {
     pub(super) endpoint: Endpoint,
     listener: TcpListener,
+    /// The listeners at the other addresses of the endpoint's host.
+    others: Vec<TcpListener>,
     settings: TcpSettings,
 }
 
@@ -313,7 +371,7 @@ impl TcpAcceptor {
         &mut self,
     ) -> Result<(TcpStream, SocketAddr), TransportError> {
         loop {
-            match self.listener.accept().await {
+            match poll_fn(|cx| self.poll_accept(cx)).await {
                 Ok((stream, mut remote)) => {
                     // A dual-stack socket reports IPv4 peers as IPv4-mapped IPv6 addresses, which
                     // node addresses never use.
@@ -327,6 +385,14 @@ impl TcpAcceptor {
                 Err(source) => return Err(TransportError::Accept { source }),
             }
         }
+    }
+
+    fn poll_accept(&self, cx: &mut Context<'_>) -> Poll<io::Result<(TcpStream, SocketAddr)>> {
+        let listeners = std::iter::once(&self.listener).chain(&self.others);
+        listeners
+            .map(|listener| listener.poll_accept(cx))
+            .find(Poll::is_ready)
+            .unwrap_or(Poll::Pending)
     }
 }
 
@@ -445,6 +511,8 @@ const MAX_KEEPALIVE: Duration = Duration::from_secs(32_767);
 const MAX_USER_TIMEOUT: Duration = Duration::from_millis(i32::MAX as u64);
 const ACCEPT_BACKLOG: NonZeroU32 = NonZeroU32::new(1024).unwrap();
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The number of further free ports that a listener tries if a port is taken at another address.
+const MAX_PORT_RETRIES: u32 = 16;
 
 #[cfg(test)]
 mod tests {
@@ -470,7 +538,8 @@ mod tests {
         let listener = transport.bind(LOOPBACK).unwrap();
         let address = listener.local_addr().unwrap();
         let endpoint = format!("tcp://{address}").parse().unwrap();
-        (TcpAcceptor { endpoint, listener, settings: transport.settings.clone() }, address)
+        let settings = transport.settings.clone();
+        (TcpAcceptor { endpoint, listener, others: Vec::new(), settings }, address)
     }
 
     /// Reserves a port without listening on the port, for as long as the returned socket lives.

@@ -56,8 +56,8 @@ pub(crate) struct ConnectOptions {
     /// loopback
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) secret_file: Option<PathBuf>,
-    /// Connect to a tcp:// node on loopback that does not prove a secret, such as another user's
-    /// node, a container or a port forward
+    /// Connect to a tcp:// node through a port forward or a load balancer, or to one on loopback
+    /// that does not prove a secret, such as another user's node or a container
     #[arg(long, global = true, env = "TELLWIRE_ALLOW_PLAINTEXT", hide_env_values = true)]
     pub(crate) allow_plaintext: bool,
     /// Certificate of the authority that signs the nodes' certificates, for tls://

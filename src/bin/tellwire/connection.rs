@@ -31,7 +31,7 @@ pub(crate) struct Connection {
 struct Credentials {
     transports: Transports,
     secret: Option<SharedSecret>,
-    /// Whether a node on loopback need not prove a secret.
+    /// Whether a node on loopback need not prove a secret, and a proxy may forward the proofs.
     allows_plaintext: bool,
 }
 

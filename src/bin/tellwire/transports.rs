@@ -4,6 +4,9 @@
 //! A node's advertised address may resolve to another host, or to no host, from the operator's
 //! machine. In addition, a node regards a client as a local user only if the client connects
 //! through the loopback interface, and not through the advertised name.
+//!
+//! Any listener can claim to have a node's address. A link to another address than the advertised
+//! one is therefore marked as rerouted, so that its listener cannot forward the proof of a secret.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -114,6 +117,18 @@ impl Transports {
         answer.map(|()| address.clone())
     }
 
+    /// Returns whether `dialled` is the advertised address, or one of the addresses of its host.
+    async fn is_advertised(&self, advertised: &Address, dialled: &Address) -> bool {
+        if advertised.port() != dialled.port() {
+            return false;
+        }
+        if advertised.host() == dialled.host() {
+            return true;
+        }
+        let places = timeout(LOOKUP_TIMEOUT, self.tcp.places(advertised)).await;
+        places.unwrap_or_default().iter().any(|place| place.host() == dialled.host())
+    }
+
     /// Waits until a link is up and the node has processed all earlier messages.
     pub(crate) async fn wait_for_link(
         &self,
@@ -145,13 +160,19 @@ impl Transport for SchemeTransport {
     }
 
     async fn dial(&self, to: &Address) -> Result<Link, TransportError> {
-        let to = self.transports.dial_addresses.lock().get(to).unwrap_or(to).clone();
-        match &self.transports.tls {
-            Some(tls) if to.scheme() == "tls" => tls.dial(&to).await,
-            _ => self.transports.tcp.dial(&to).await,
+        let transports = &self.transports;
+        let dialled = transports.dial_addresses.lock().get(to).unwrap_or(to).clone();
+        match &transports.tls {
+            Some(tls) if dialled.scheme() == "tls" => tls.dial(&dialled).await,
+            _ if transports.is_advertised(to, &dialled).await => {
+                transports.tcp.dial(&dialled).await
+            }
+            _ => transports.tcp.dial(&dialled).await.map(Link::rerouted),
         }
     }
 }
 
 /// The schemes that a node's advertised address can have.
 const SCHEMES: [&str; 4] = ["tcp", "tls", "quic", "unix"];
+/// The timeout for resolving an advertised host name, which may be unknown on this machine.
+const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);

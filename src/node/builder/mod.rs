@@ -219,6 +219,10 @@ impl NodeBuilder {
     /// Sets the endpoint that peers dial, if different from the endpoint that the node listens on.
     /// Port 0 stands for the listening port.
     ///
+    /// Without TLS, you trust whoever listens at this endpoint, on any IP address of its host. A
+    /// secret authenticates only the handshake, so that process can forward the handshake to the
+    /// node and then take over the connection.
+    ///
     /// A node that is given another node's address is refused until it answers at the address
     /// itself, even while the original node is paused. Stop the duplicate promptly, because two
     /// gaps remain:
@@ -387,7 +391,8 @@ impl NodeBuilder {
     }
 
     /// Requires the user's secret or the shared secret of every plaintext listener on loopback,
-    /// even with `allow_plaintext` or an optional secret. The command-line tool uses both.
+    /// even with `allow_plaintext` or an optional secret. The command-line tool uses both. The
+    /// node's proofs on a rerouted link are valid only at the dialled socket address.
     #[doc(hidden)]
     pub fn verify_loopback_listeners(mut self) -> Self {
         self.listen_plan.always_verifies = true;
@@ -499,9 +504,12 @@ impl NodeBuilder {
     /// The file also records which file stores have data of which kinds of entities. A host with
     /// another file is then refused, for example if the store's disk is not mounted.
     ///
-    /// A file in another format is left untouched and reported, and the node starts without it. A
-    /// deleted file is written again at the next membership change. A failed write is retried every
-    /// second, and appears in `explain`. The path may be a symbolic link or a bind-mounted file.
+    /// `start` fails with [`StartError::MembersFile`] if the file is invalid, or if its directory
+    /// is missing or read-only and the file cannot be written in place. The path may be a symbolic
+    /// link or a bind-mounted file.
+    ///
+    /// A deleted file is written again at the next membership change. A failed write is retried
+    /// every second. `explain` reports a write that has failed, or has not ended after 3 s.
     pub fn members_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.cluster.members_file = Some(path.into());
         self

@@ -27,7 +27,7 @@ use crate::node::core::Core;
 use crate::node::error::ResolveError;
 use crate::node::fd_limit::{cap_to_fd_limit, must_refuse_client};
 use crate::node::link::identity_check::IdentityConflict;
-use crate::node::link::proof::Arrival;
+use crate::node::link::proof::{Arrival, with_hint};
 use crate::node::link::{MAX_HANDSHAKE_FRAME_BYTES, outdated, proof};
 use crate::node::observers::Counters;
 use crate::node::peer::Peer;
@@ -167,7 +167,7 @@ async fn handshake(core: Arc<Core>, mut link: Link, arrival: Arrival, slot: Conn
             }
             let mut error = refusal.error(refusal.to_string());
             if error.code() == Code::AuthFailed && arrival.needs_user_secret(&core) {
-                error = core.secrets.name_file(error);
+                error = with_hint(error, core.secrets.hint());
             }
             refuse(&core, &mut writer, &hello, &remote, refusal, error).await;
         }

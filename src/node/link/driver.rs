@@ -595,10 +595,9 @@ impl Driver {
     }
 
     fn give_up(&self, reason: Reason, mut message: String) {
-        let may_be_user_secret = reason == Reason::HandshakeRefused
-            && self.core.may_need_user_secret(&self.peer.address)
-            && self.peer.view().failure.auth_failed;
-        if let Some(hint) = may_be_user_secret.then(|| self.core.secrets.hint()).flatten() {
+        let auth_failed =
+            reason == Reason::HandshakeRefused && self.peer.view().failure.auth_failed;
+        if let Some(hint) = auth_failed.then(|| self.core.auth_hint(&self.peer.address)).flatten() {
             message = format!("{message}; {hint}");
         }
         self.core.losses.discard(&self.peer, reason, &message);

@@ -31,7 +31,6 @@ mod reporter;
 mod writer;
 
 use std::io;
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -49,7 +48,7 @@ use crate::node::link::read_half::ReadHalf;
 use crate::node::peer::Peer;
 use crate::node::peer::input::{Input, NewLink, check_names};
 use crate::node::schedule::cork::Cork;
-use crate::node::secrets::LinkSecrets;
+use crate::node::secrets::{LinkSecrets, ProvedSocket};
 use crate::transport::{LinkError, PeerNames, classify};
 
 /// The driver's handle to a link.
@@ -118,7 +117,7 @@ struct LinkContext {
     peer_names: Option<PeerNames>,
     is_dialled: bool,
     is_local: bool,
-    proved_socket: Option<SocketAddr>,
+    proved_socket: Option<ProvedSocket>,
 }
 
 impl LinkHandle {

@@ -17,7 +17,7 @@ use crate::diagnostic::Code;
 use crate::frame::{self, ClusterFrame, FrameFault};
 use crate::node::core::Core;
 use crate::node::peer::input::{LinkReader, LinkWriter, SecretProof};
-use crate::node::secrets::{END_OF_SHARED, LinkSecrets, Proved, Verdict};
+use crate::node::secrets::{END_OF_SHARED, LinkSecrets, Proved, ProvedSocket, Verdict};
 use crate::secret::{Greeting, Number, ProofPdu, SharedSecret, Side, VERSION_WITH_PROOFS};
 use crate::transport::{Link, LinkError, LinkErrorKind, PeerNames, Privacy, is_loopback};
 use crate::wire::{FrameDecoder, HelloPrefix};
@@ -39,11 +39,14 @@ impl Arrival {
         self.is_plaintext && core.secrets.is_user_required()
     }
 
-    /// Returns the socket addresses that the dialler's proof of the user's secret may name: the one
-    /// that has accepted the link, and the advertised one, which may belong to a proxy.
-    fn own_sockets(self, advertised: &Address) -> impl Iterator<Item = SocketAddr> {
+    /// Returns the socket addresses that the dialler's proofs may name: the one that has accepted
+    /// the link, and the advertised one, which may belong to a proxy.
+    fn own_sockets(self, core: &Core) -> impl Iterator<Item = SocketAddr> + Clone {
+        let advertised = core.address();
+        // At the IP address of an additional endpoint, any user can bind the advertised port.
+        let is_first = core.bound.first().is_some_and(|first| first.port() == self.socket.port());
         let advertised_ip = match advertised.host() {
-            "localhost" => Some(self.socket.ip()),
+            "localhost" => is_first.then_some(self.socket.ip()),
             host => host.parse().ok(),
         };
         let advertised = advertised_ip.map(|ip| SocketAddr::new(ip, advertised.port()));
@@ -92,7 +95,7 @@ pub(super) async fn exchange(
     let dialler = hello.from.clone();
     let nonces = (own_nonce, nonce);
     let greeting = Greeting { dialler, acceptor, versions, numbers: nonces };
-    let own_sockets = arrival.own_sockets(core.address());
+    let own_sockets = arrival.own_sockets(core);
     let Verdict { proved, has_shared, reply } = secrets.verify(&greeting, own_sockets, &codes);
     let proof = match proved {
         Proved::Shared => SecretProof::Verified(greeting.dialler),
@@ -142,15 +145,16 @@ impl Core {
             && is_in_scope()
     }
 
-    /// Returns the socket address that this node's proof of the user's secret names on a link that
-    /// it has dialled to `to`. The proof is then useless to a process that forwards it elsewhere.
-    pub(super) fn proved_socket(&self, to: &Address, link: &Link) -> Option<SocketAddr> {
+    /// Returns the socket address that this node's proofs name on a link that it has dialled to
+    /// `to`. The proofs are then useless to a process that forwards them elsewhere.
+    pub(super) fn proved_socket(&self, to: &Address, link: &Link) -> Option<ProvedSocket> {
         // A program's own transport may choose a proxy. The command's transport dials another port
         // only because the listener there has claimed to be `to`.
-        link.listener_socket().filter(|socket| {
+        let address = link.listener_socket().filter(|socket| {
             self.secrets.always_verifies()
                 || self.secrets.verifies_listeners() && socket.port() == to.port()
-        })
+        })?;
+        Some(ProvedSocket { address, is_rerouted: link.is_rerouted() })
     }
 
     fn is_plaintext(&self, to: &Address, names: Option<&PeerNames>) -> bool {
@@ -162,14 +166,24 @@ impl Core {
         self.privacy(to.scheme()) == Some(Privacy::Plaintext) && is_loopback(to.host())
     }
 
-    /// Adds the path of the user's secret to the error of a dial, if that secret may be the cause.
-    pub(super) fn explain_dial_error(&self, to: &Address, error: LinkError) -> LinkError {
-        if error.code() == Code::AuthFailed && self.may_need_user_secret(to) {
-            self.secrets.name_file(error)
-        } else {
-            error
-        }
+    /// Returns the likely causes of a refusal of credentials by `to`, other than a wrong secret.
+    pub(super) fn auth_hint(&self, to: &Address) -> Option<String> {
+        if self.may_need_user_secret(to) { self.secrets.hint() } else { self.secrets.route_hint() }
     }
+
+    /// Adds the likely causes to the error of a dial, if authentication has failed.
+    pub(super) fn explain_dial_error(&self, to: &Address, error: LinkError) -> LinkError {
+        if error.code() == Code::AuthFailed { with_hint(error, self.auth_hint(to)) } else { error }
+    }
+}
+
+/// Appends a hint to the message and the summary of an error.
+pub(super) fn with_hint(error: LinkError, hint: Option<String>) -> LinkError {
+    let Some(hint) = hint else { return error };
+    let message = format!("{}; {hint}", error.message());
+    let summary = format!("{}; {hint}", error.summary());
+    let detail = error.detail().map(str::to_owned);
+    error.with_message(message).with_summary(summary, detail)
 }
 
 /// The dialler's side of the exchange.
@@ -223,7 +237,7 @@ pub(super) fn answer_challenge(
     core: &Core,
     secrets: LinkSecrets<'_>,
     dialled: &Address,
-    socket: Option<SocketAddr>,
+    socket: Option<ProvedSocket>,
     acceptor: UniqueAddress,
     peer_nonce: Number,
 ) -> Result<(Greeting, ProofPdu), FrameFault> {

@@ -1,7 +1,6 @@
 //! Driver inputs: the events and commands that links, the cluster and node shutdown send to an
 //! association's driver.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +14,7 @@ use crate::association::quarantine::FenceCause;
 use crate::diagnostic::Code;
 use crate::node::admission::ConnectionSlot;
 use crate::node::peer::Peer;
+use crate::node::secrets::ProvedSocket;
 use crate::transport::{
     Link, LinkError, LinkErrorKind, PeerNames, TransportError, missing_transport_hint,
 };
@@ -76,8 +76,8 @@ pub(crate) struct NewLink {
     pub(crate) remote_host: Option<String>,
     /// Whether the peer is known to be on this machine.
     pub(crate) is_local: bool,
-    /// The socket address that this node's proof of the user's secret names, on a dialled link.
-    pub(crate) proved_socket: Option<SocketAddr>,
+    /// The socket address that this node's proofs name, on a dialled link.
+    pub(crate) proved_socket: Option<ProvedSocket>,
 }
 
 /// The result of the shared secret exchange with an admitted dialer.

@@ -10,6 +10,11 @@
 //! and the proofs of its user's secret. The latter also cover the dialled socket address, so that
 //! another user cannot forward them from a port of their own.
 //!
+//! Every proof covers the acceptor's advertised address, and nodes and clients dial only that
+//! address. The command also dials other addresses, where the proofs of its shared secret cover the
+//! socket address as well. The released version cannot verify such proofs, so they are not used at
+//! the advertised address.
+//!
 //! An acceptor without a shared secret sends the marker after its proof. To a node that does not
 //! know the marker, it is a proof that does not match.
 
@@ -25,7 +30,7 @@ use crate::address::Address;
 use crate::association::control::Refusal;
 use crate::deterministic::HashSet;
 use crate::secret::{Code, Greeting, SharedSecret, Side};
-use crate::transport::{LinkError, is_loopback};
+use crate::transport::is_loopback;
 
 /// The secrets of a node.
 pub(crate) struct Secrets {
@@ -63,6 +68,14 @@ pub(crate) enum PlaintextListener {
 pub(crate) struct LinkSecrets<'a> {
     pub(crate) shared: Option<&'a SharedSecret>,
     pub(crate) user: Option<&'a SharedSecret>,
+}
+
+/// The socket address to which a dialler has connected, and which its proofs name.
+#[derive(Clone, Copy)]
+pub(crate) struct ProvedSocket {
+    pub(crate) address: SocketAddr,
+    /// Whether the acceptor advertises another address.
+    pub(crate) is_rerouted: bool,
 }
 
 /// What the answer of a dialler proves.
@@ -154,20 +167,18 @@ impl Secrets {
         LinkSecrets { shared: self.shared.as_ref(), user: user.map(|user| &user.secret) }
     }
 
-    /// Adds the path of the user's secret to the error of a refused plaintext link on this machine.
-    pub(crate) fn name_file(&self, error: LinkError) -> LinkError {
-        let Some(hint) = self.hint() else { return error };
-        let message = format!("{}; {hint}", error.message());
-        let summary = format!("{}; {hint}", error.summary());
-        let detail = error.detail().map(str::to_owned);
-        error.with_message(message).with_summary(summary, detail)
+    /// Returns a text that explains at which addresses the command's shared secret is valid.
+    pub(crate) fn route_hint(&self) -> Option<String> {
+        let hint = "over tcp://, connect to the address that the node advertises, or pass \
+                    `--allow-plaintext` if you trust the port forward or load balancer in between, \
+                    or if the node runs an older version";
+        (self.always_verifies && self.shared.is_some()).then(|| hint.to_owned())
     }
 
-    /// Returns a text that explains the user's secret, unless the node never uses it.
+    /// Returns a text that explains a refused plaintext link on this machine.
     pub(crate) fn hint(&self) -> Option<String> {
         if self.is_shared_required() {
-            let hint = "a user's secret file needs `--allow-plaintext` behind a port forward";
-            return self.always_verifies.then(|| hint.to_owned());
+            return self.route_hint();
         }
         Some(UserSecret::describe(self.user.get()))
     }
@@ -182,10 +193,15 @@ impl LinkSecrets<'_> {
         self.shared.is_none() && self.user.is_none()
     }
 
-    /// Returns the dialler's proofs. With `dialled`, the proofs of the user's secret are valid only
-    /// for a node at that socket address.
-    pub(crate) fn answer(self, greeting: &Greeting, dialled: Option<SocketAddr>) -> Vec<Code> {
-        let shared_codes = self.shared.map(|secret| secret.codes(Side::Dialler, greeting));
+    /// Returns the dialler's proofs. With `socket`, the proofs of the user's secret are valid only
+    /// for a node at that socket address, as are all proofs on a rerouted link.
+    pub(crate) fn answer(self, greeting: &Greeting, socket: Option<ProvedSocket>) -> Vec<Code> {
+        let side = match socket {
+            Some(socket) if socket.is_rerouted => Side::DiallerAt { dialled: socket.address },
+            _ => Side::Dialler,
+        };
+        let dialled = socket.map(|socket| socket.address);
+        let shared_codes = self.shared.map(|secret| secret.codes(side, greeting));
         let mut codes = shared_codes.unwrap_or_default();
         codes.push(END_OF_SHARED);
         // An operator may pass the file of the acceptor's user as a shared secret.
@@ -199,7 +215,7 @@ impl LinkSecrets<'_> {
     pub(crate) fn verify(
         self,
         greeting: &Greeting,
-        own_sockets: impl Iterator<Item = SocketAddr>,
+        own_sockets: impl Iterator<Item = SocketAddr> + Clone,
         codes: &[Code],
     ) -> Verdict {
         let mut parts = codes.split(|code| *code == END_OF_SHARED);
@@ -209,11 +225,14 @@ impl LinkSecrets<'_> {
             let known = secret?.proved(side, greeting, codes)?;
             Some(known.codes(Side::Acceptor, greeting))
         };
+        let rerouted = own_sockets.clone().map(|dialled| Side::DiallerAt { dialled });
         let check_user = || {
             let mut allowed = own_sockets.map(Some).chain([None]);
             allowed.find_map(|dialled| check(self.user, Side::SameUser { dialled }, user_codes))
         };
-        let (proved, mut reply) = check(self.shared, Side::Dialler, shared_codes)
+        let (proved, mut reply) = std::iter::once(Side::Dialler)
+            .chain(rerouted)
+            .find_map(|side| check(self.shared, side, shared_codes))
             .map(|reply| (Proved::Shared, reply))
             .or_else(|| check_user().map(|reply| (Proved::User, reply)))
             .unwrap_or((Proved::Nothing, Vec::new()));
