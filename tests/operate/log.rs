@@ -284,23 +284,6 @@ async fn node_with_empty_seeds_file_forms_no_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn foreign_members_file_is_preserved_and_reported_until_removed() {
-    let folder = tempfile::tempdir().unwrap();
-    let [file, path] = [(); 2].map(|()| folder.path().join("members"));
-    std::fs::write(&file, "milk").unwrap();
-    let network = Network::builder(1).seeds([0]).each(move |_, node| node.members_file(&path));
-    let network = network.start().await.unwrap();
-    for (codes, text) in [(&[Code::NodeMembersFileFailed][..], "milk"), (&[], "# tellwire members")]
-    {
-        tokio::time::sleep(Duration::from_secs(10)).await;
-        let all = network.node(0).unwrap().cluster().explain().await.unwrap().diagnostics();
-        assert_eq!(Vec::from_iter(all.iter().map(|next| next.code)), codes, "{all:?}");
-        assert!(std::fs::read_to_string(&file).unwrap().starts_with(text));
-        std::fs::remove_file(&file).unwrap();
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn member_missing_after_power_cut_is_reported_with_a_cause() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().to_owned();

@@ -314,9 +314,13 @@ impl ClusterPlan {
         if self.sink.is_some() && has_seeds {
             return Err(StartError::NoMembership);
         }
-        let members_file =
-            self.members_file.clone().map(|path| MembersFile { path, rules: rules.clone() });
-        let remembered = members_file.as_ref().and_then(MembersFile::open);
+        // A client may share the environment of a member, but has no use for that member's file.
+        let path = self.members_file.clone().filter(|_| self.sink.is_none());
+        let members_file = path.map(|path| MembersFile { path, rules: rules.clone() });
+        let open = |file: &MembersFile| {
+            file.open().map_err(|why| StartError::MembersFile { path: file.path.clone(), why })
+        };
+        let remembered = members_file.as_ref().map(open).transpose()?.flatten();
         #[cfg(feature = "testkit")]
         let remembered = remembered.or_else(|| self.simulated_file()?.read());
         Ok(KnownNodes { given, file, file_seeds, remembered, members_file })

@@ -1,7 +1,10 @@
 //! Startup errors; see [`StartError`].
 
+use std::path::PathBuf;
+
 use crate::address::{Address, AddressError, Endpoint};
 use crate::codec::RegistryError;
+use crate::files::display_path;
 use crate::membership::machine::JoinError;
 use crate::membership::profile::ProfileError;
 use crate::membership::settings::ClusterSettingsError;
@@ -96,6 +99,15 @@ pub enum StartError {
     /// A seed is invalid. This is a configuration error.
     #[error(transparent)]
     Seed(#[from] SeedError),
+    /// The [members file](crate::node::NodeBuilder::members_file) is unreadable or invalid, or its
+    /// location cannot be written. The file is unchanged.
+    #[error("cannot use the members file `{}`: {why}", display_path(path))]
+    MembersFile {
+        /// The path of the file.
+        path: PathBuf,
+        /// The cause and the remedy.
+        why: String,
+    },
     /// The node cannot start joining through the given seeds. This is a configuration error.
     #[error(transparent)]
     Join(#[from] JoinError),

@@ -135,7 +135,7 @@ impl NodeBuilder {
         }
         #[cfg(feature = "testkit")]
         if let Some(file) = simulated_file {
-            core.tasks.spawn(file.run(cluster.clone()));
+            core.tasks.spawn(file.run(Arc::clone(&core), cluster.clone()));
         }
         hooks::start_services(&core, &cluster, services);
         core.tasks.spawn_driver(loopback::run(Arc::clone(&core)));

@@ -47,10 +47,13 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Seek, Write};
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
 use std::time::Duration;
 
-use tokio::task::JoinSet;
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::address::Address;
@@ -157,33 +160,32 @@ pub(crate) struct MembersFile {
 }
 
 impl MembersFile {
-    /// Reads the file at startup.
+    /// Reads the file at startup, and checks that the file can be written. Does not change the file.
     ///
-    /// A file that is not a valid members file is logged and left untouched, because the file may
-    /// belong to the user, and the node can start without it.
-    pub(crate) fn open(&self) -> Option<MembersRecord> {
-        match self.read() {
-            Ok(record) => record,
-            Err(error) => {
-                tracing::warn!(
-                    %error,
-                    "ignoring an invalid members file; this node starts without a record of its \
-                     last cluster and does not overwrite the file"
-                );
-                None
-            }
-        }
+    /// Returns the cause and the remedy if the file is unusable.
+    pub(crate) fn open(&self) -> Result<Option<MembersRecord>, String> {
+        let record = self.read().map_err(|reason| {
+            format!(
+                "{reason}; correct the path or repair the file, or delete the file if this node \
+                 may forget its cluster"
+            )
+        })?;
+        check_writable(&self.target()).map_err(|error| {
+            format!(
+                "the file cannot be written: {error}; choose a file in an existing directory that \
+                 this user can write"
+            )
+        })?;
+        Ok(record)
     }
 
     /// Reads the file. Returns `None` if the file is missing or empty, as on the first start.
-    fn read(&self) -> Result<Option<MembersRecord>, SeedError> {
+    fn read(&self) -> Result<Option<MembersRecord>, String> {
         if !self.path.exists() {
             return Ok(None);
         }
-        let file_error =
-            |reason: &str| SeedError::File { path: self.path.clone(), why: reason.to_owned() };
         let file = SeedsFile { path: self.path.clone(), rules: self.rules.clone() };
-        let text = file.read_text().map_err(|reason| file_error(&reason))?;
+        let text = file.read_text()?;
         if text.trim().is_empty() {
             return Ok(None);
         }
@@ -192,9 +194,12 @@ impl MembersFile {
             .trim()
             .strip_prefix(HEADER_PREFIX)
             .and_then(|id| u64::from_str_radix(id, 16).ok());
-        let id = id.ok_or_else(|| file_error("the first line is not a members file header"))?;
+        let id = id.ok_or("the first line is not a members file header")?;
         let is_not_yet_up = text.lines().any(|line| line.trim() == self.not_yet_up_line());
-        let members = file.read()?;
+        let members = file.read().map_err(|error| match error {
+            SeedError::File { why, .. } => why,
+            other => other.to_string(),
+        })?;
         let mut centres = vec![String::new(); members.len()];
         let mut roles = Vec::new();
         for line in text.lines() {
@@ -249,14 +254,62 @@ impl MembersFile {
                 text += &section;
             }
         }
+        let path = self.target();
+        // A bind-mounted file can be overwritten, but not replaced by a rename.
+        replace(&path, &text).or_else(|error| overwrite(&path, &text).map_err(|_| error))
+    }
+
+    /// Writes the file on a thread of its own, because a runtime cannot shut down while one of its
+    /// blocking tasks hangs.
+    ///
+    /// A blocking task waits for that thread, so that a healthy write ends before the process exits,
+    /// and a paused clock does not advance meanwhile. The task gives up after the caller is gone.
+    async fn write_in_background(&self, core: &Core, record: MembersRecord) -> io::Result<()> {
+        let file = self.clone();
+        let (thread_tx, thread_rx) = mpsc::sync_channel(1);
+        let write = move || drop(thread_tx.send(file.write(&record)));
+        thread::Builder::new().name("tellwire-members".to_owned()).spawn(write)?;
+        let (result_tx, result_rx) = oneshot::channel();
+        core.tasks.runtime.spawn_blocking(move || {
+            loop {
+                match thread_rx.recv_timeout(SLOW_WRITE) {
+                    Ok(result) => return drop(result_tx.send(result)),
+                    Err(RecvTimeoutError::Timeout) if !result_tx.is_closed() => {}
+                    Err(_) => return,
+                }
+            }
+        });
+        result_rx.await.map_err(io::Error::other)?
+    }
+
+    /// Returns the path of the file, after following symbolic links.
+    fn target(&self) -> PathBuf {
         let mut path = self.path.clone();
         for _ in 0..MAX_SYMLINKS {
             let Ok(target) = fs::read_link(&path) else { break };
             path = path.parent().unwrap_or(Path::new("")).join(target);
         }
-        // A bind-mounted file can be overwritten, but not replaced by a rename.
-        replace(&path, &text).or_else(|error| overwrite(&path, &text).map_err(|_| error))
+        path
     }
+}
+
+/// Fails if the file can be neither replaced nor overwritten. A failure that may be temporary, such
+/// as a full disk, is left to the retries of the running node.
+fn check_writable(path: &Path) -> io::Result<()> {
+    use ErrorKind::{NotADirectory, NotFound, PermissionDenied, ReadOnlyFilesystem};
+
+    if path.file_name().is_none() {
+        return Err(io::Error::other("the path has no file name"));
+    }
+    if File::options().write(true).open(path).is_ok() {
+        return Ok(());
+    }
+    let temp = temp_path(path);
+    let result = private_options().create_new(true).open(&temp).map(drop);
+    result.and_then(|()| fs::remove_file(&temp)).or_else(|error| match error.kind() {
+        NotFound | NotADirectory | PermissionDenied | ReadOnlyFilesystem => Err(error),
+        _ => Ok(()),
+    })
 }
 
 /// Replaces a file atomically, so that a crash leaves either the old or the new contents. The new
@@ -314,15 +367,33 @@ fn overwrite(path: &Path, text: &str) -> io::Result<()> {
 
 /// Keeps the members file up to date until the node stops.
 pub(crate) async fn run(core: Arc<Core>, file: MembersFile, cluster: Cluster) {
+    let written = file.read().ok().flatten();
+    let write = |record| file.write_in_background(&core, record);
+    keep_current(&core, cluster, &display_path(&file.path), written, write).await;
+}
+
+/// Passes each new record to `write` until the node stops, and reports writes that fail or hang.
+/// `written` is the initial content of the file, and `name` identifies the file in reports.
+pub(super) async fn keep_current<F: Future<Output = io::Result<()>>>(
+    core: &Core,
+    cluster: Cluster,
+    name: &str,
+    mut written: Option<MembersRecord>,
+    write: impl Fn(MembersRecord) -> F,
+) {
     let mut view = cluster.view();
-    let mut has_failed = false;
-    let clear_problem = || core.diagnostics().clear(Code::NodeMembersFileFailed, core.address());
     let mut recorder = Recorder::new(&cluster);
     let failover = Arc::clone(cluster.failover());
     drop(cluster);
-    let read = file.read();
-    let mut is_foreign = read.is_err();
-    let mut written = read.ok().flatten();
+    let report = |problem: &str, cause: &str| {
+        let message = format!(
+            "{problem}; until a write succeeds, this node does not vote in a failover: {name}: \
+             {cause}"
+        );
+        let problem = Diagnostic::new(Code::NodeMembersFileFailed, core.address(), message);
+        core.diagnostics().raise(problem);
+    };
+    let mut has_failed = false;
     loop {
         // Retry a failed write even if the membership does not change.
         let retry_delay = if has_failed { RETRY_INTERVAL } else { Duration::MAX };
@@ -331,64 +402,42 @@ pub(crate) async fn run(core: Arc<Core>, file: MembersFile, cluster: Cluster) {
         }
         let (current, voters) = recorder.next(&view.borrow_and_update(), written.as_ref());
         // After a failed write, the file may hold either record.
-        let current = current.or_else(|| written.clone().filter(|_| has_failed));
-        if current.is_none() {
-            failover.set_recorded(voters);
-            has_failed = false;
-            clear_problem();
-            continue;
+        if let Some(record) = current.or_else(|| written.clone().filter(|_| has_failed)) {
+            let mut writing = pin!(write(record.clone()));
+            let result = match timeout(SLOW_WRITE, &mut writing).await {
+                Ok(result) => result,
+                Err(_) => {
+                    report("a write of the members file hangs", "the disk does not respond");
+                    // A second write could be overtaken by this one.
+                    writing.await
+                }
+            };
+            if let Err(error) = result {
+                report("failed to write the members file, will retry", &error.to_string());
+                has_failed = true;
+                continue;
+            }
+            written = Some(record);
         }
-        let target = file.clone();
-        let record = current.clone();
-        let write = move || {
-            if let Some(Err(SeedError::File { why: reason, .. })) =
-                is_foreign.then(|| target.read())
-            {
-                return Err(io::Error::other(format!("{reason}; the file is not overwritten")));
-            }
-            record.map_or(Ok(()), |record| target.write(&record))
-        };
-        let mut writing = JoinSet::new();
-        writing.spawn_blocking_on(write, &core.tasks.runtime);
-        // The set contains exactly one task, so `join_next` never returns `None`.
-        let Some(done) = writing.join_next().await else { return };
-        let result = done.unwrap_or_else(|error| Err(io::Error::other(error)));
-        has_failed = result.is_err();
-        match result {
-            Ok(()) => {
-                (written, is_foreign) = (current, false);
-                failover.set_recorded(voters);
-                clear_problem();
-            }
-            Err(error) => {
-                let path = display_path(&file.path);
-                let message = format!(
-                    "failed to write the members file, will retry; until then, this node does not \
-                     vote in a failover: {path}: {error}"
-                );
-                let problem = Diagnostic::new(Code::NodeMembersFileFailed, core.address(), message);
-                core.diagnostics().raise(problem);
-            }
-        }
+        has_failed = false;
+        failover.set_recorded(voters);
+        core.diagnostics().clear(Code::NodeMembersFileFailed, core.address());
     }
 }
 
 /// Selects the views that are recorded.
-pub(super) struct Recorder {
+struct Recorder {
     was_exiting: bool,
     kind_files: watch::Receiver<KindFiles>,
 }
 
 impl Recorder {
-    pub(super) fn new(cluster: &Cluster) -> Self {
+    fn new(cluster: &Cluster) -> Self {
         Self { was_exiting: false, kind_files: cluster.shared.kind_files.subscribe() }
     }
 
     /// Waits until the record may have changed. Returns `false` if the node has stopped.
-    pub(super) async fn wait_for_change(
-        &mut self,
-        view: &mut watch::Receiver<ClusterView>,
-    ) -> bool {
+    async fn wait_for_change(&mut self, view: &mut watch::Receiver<ClusterView>) -> bool {
         tokio::select! { biased;
             Ok(()) = self.kind_files.changed() => true,
             changed = view.changed() => changed.is_ok(),
@@ -396,7 +445,7 @@ impl Recorder {
     }
 
     /// Returns the record of `view`, if the record should replace `written`, and the view's voters.
-    pub(super) fn next(
+    fn next(
         &mut self,
         view: &ClusterView,
         written: Option<&MembersRecord>,
@@ -530,6 +579,8 @@ const MAX_KIND_FILES: usize = 512;
 const MIN_PER_DATA_CENTRE: usize = 5;
 /// The delay before a failed write is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The time after which an unfinished write is reported. A healthy disk needs milliseconds.
+const SLOW_WRITE: Duration = Duration::from_secs(3);
 /// The maximum length of a chain of symbolic links, matching the limit of the operating system.
 const MAX_SYMLINKS: u32 = 40;
 
@@ -730,9 +781,8 @@ mod tests {
     fn file_without_header_is_rejected() {
         let file = file("other");
         std::fs::write(&file.path, "tcp://a:1\n").unwrap();
-        let error = file.read().unwrap_err().to_string();
+        let error = file.open().unwrap_err();
         assert!(error.contains("the first line"), "{error}");
-        assert_eq!(file.open(), None);
         std::fs::write(&file.path, "\n").unwrap();
         let read = file.read();
         std::fs::remove_file(&file.path).unwrap();

@@ -1,12 +1,14 @@
 //! The members file of a simulated host, which lives in memory so that runs stay deterministic.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
 use super::Cluster;
-use super::members_file::{MembersRecord, Recorder};
+use super::members_file::{MembersRecord, keep_current};
+use crate::node::core::Core;
 
 /// A members file that outlives the nodes of one simulated host. Clones share the contents.
 #[derive(Debug, Clone, Default)]
@@ -32,23 +34,17 @@ impl SimulatedFile {
     }
 
     /// Keeps the file up to date until the node stops.
-    pub(crate) async fn run(self, cluster: Cluster) {
-        let mut view = cluster.view();
-        let mut recorder = Recorder::new(&cluster);
-        let failover = Arc::clone(cluster.failover());
-        drop(cluster);
-        let mut written = self.read();
-        while recorder.wait_for_change(&mut view).await {
-            let (record, voters) = recorder.next(&view.borrow_and_update(), written.as_ref());
-            if record.is_some() {
-                let delay = self.0.lock().write_delay;
-                if !delay.is_zero() {
-                    tokio::time::sleep(delay).await;
-                }
-                self.0.lock().record.clone_from(&record);
-                written = record;
-            }
-            failover.set_recorded(voters);
+    pub(crate) async fn run(self, core: Arc<Core>, cluster: Cluster) {
+        let write = |record| self.write(record);
+        keep_current(&core, cluster, "simulated file", self.read(), write).await;
+    }
+
+    async fn write(&self, record: MembersRecord) -> io::Result<()> {
+        let delay = self.0.lock().write_delay;
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
         }
+        self.0.lock().record = Some(record);
+        Ok(())
     }
 }

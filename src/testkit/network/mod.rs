@@ -261,7 +261,7 @@ impl Network {
     }
 
     /// Makes each later write of a node's members file take `delay`, as a slow disk would. A crash
-    /// during that time loses the write.
+    /// during that time loses the write. After 3 s, the node reports `node.members_file_failed`.
     ///
     /// # Errors
     /// Returns [`NetworkError::NoSuchNode`] if the index is out of range.
