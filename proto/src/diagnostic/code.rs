@@ -106,7 +106,7 @@ codes! {
     NodeAddressConflict "node.address_conflict" "another node answers at the advertised address",
 
     /// A node that would form a cluster cannot get the lease, shares its address, is refused by the
-    /// other seeds, or has an outdated seed.
+    /// other seeds, or has an outdated seed; or a cluster waits for its earlier voters.
     ///
     /// Remedy: Fix the named cause. After a crash of all members, wait for the lease to expire.
     ClusterFormationBlocked "cluster.formation_blocked" "node cannot form a cluster",
@@ -122,8 +122,8 @@ codes! {
     /// from the API server" in `docs/reference/cluster.md`.
     SeedLookupFailed "seed.lookup_failed" "seed lookup failed",
 
-    /// The members file cannot be written, so the node does not vote, and singletons and entities
-    /// may wait.
+    /// A write of the members file has failed or has not ended after 3 s, so the node does not
+    /// vote, and singletons and entities may wait.
     ///
     /// Remedy: Check the disk and the permissions.
     NodeMembersFileFailed "node.members_file_failed" "members file cannot be written",
@@ -421,9 +421,10 @@ codes! {
     /// Remedy: Wait; `tellwire explain` also asks the hosts.
     SingletonNotRunning "singleton.not_running" "singleton is not running",
 
-    /// The singleton is starting or moving, or a former or unreachable member may still run it.
+    /// The singleton is starting or moving, a former or unreachable member may still run it, or the
+    /// cluster's first roster waits for a member.
     ///
-    /// Remedy: Wait for the handover, or for downing.
+    /// Remedy: Wait for the handover or for downing, or run `explain` on the named member.
     SingletonWaiting "singleton.waiting" "singleton is waiting to start",
 
     /// The singleton runs on a member that this node cannot reach.

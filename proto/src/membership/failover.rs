@@ -65,6 +65,13 @@ pub enum FailoverStatus {
     },
     /// The members are about to agree on a roster, or this node is about to get a seat.
     Opening,
+    /// The roster cannot become active before certain members are ready. This is brief, unless such
+    /// a member is unreachable, or cannot write its members file.
+    #[non_exhaustive]
+    Waiting {
+        /// The members that are not ready. In a large cluster, the list may be incomplete.
+        members: Vec<Address>,
+    },
     /// This node has a seat in an active roster, and a lease.
     #[non_exhaustive]
     Active {
@@ -92,6 +99,12 @@ impl FailoverStatus {
 
     #[doc(hidden)]
     #[must_use]
+    pub fn opening(awaited: Vec<Address>) -> Self {
+        if awaited.is_empty() { Self::Opening } else { Self::Waiting { members: awaited } }
+    }
+
+    #[doc(hidden)]
+    #[must_use]
     pub fn active(epoch: u64, seats: usize, lease: Duration, without_lease: Vec<Address>) -> Self {
         Self::Active { epoch, seats, lease, without_lease }
     }
@@ -109,6 +122,12 @@ impl fmt::Display for FailoverStatus {
             Self::Unused => f.write_str("not in use"),
             Self::Unavailable { reason } => write!(f, "waits for downing, because {reason}"),
             Self::Opening => f.write_str("the members are agreeing on a roster"),
+            Self::Waiting { members } => write!(
+                f,
+                "the roster waits for {}; if this lasts, such a member is unreachable, or cannot \
+                 write its members file and reports `node.members_file_failed`",
+                list(members)
+            ),
             Self::Active { epoch, seats, lease, without_lease } => {
                 write!(f, "active, epoch: {epoch}, seats: {seats}, lease: {}", seconds(*lease))?;
                 if !without_lease.is_empty() {

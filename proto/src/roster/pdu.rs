@@ -65,6 +65,9 @@ pub struct Pulse {
     /// Whether a quorum has recently confirmed the relay.
     pub has_quorum: bool,
     /// The seats that the relay misses. Sent only to other relays.
+    ///
+    /// A roster in shadow mode evicts no seat. Every member is then told some of the seats that are
+    /// not ready, so that it can report them.
     pub missed: Vec<Uid>,
 }
 

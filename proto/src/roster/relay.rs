@@ -115,6 +115,14 @@ impl Relay {
         }
     }
 
+    /// Returns the seats that have not agreed that the roster becomes active.
+    pub(super) fn unready_seats(&self, roster: &Roster) -> impl Iterator<Item = Uid> {
+        let is_ready =
+            |contact: &Contact| contact.status.as_ref().is_some_and(|echo| echo.is_ready);
+        let seats = roster.seats().iter().map(|seat| seat.node.uid());
+        seats.filter(move |uid| !self.contacts.get(uid).is_some_and(is_ready))
+    }
+
     /// Returns the voters that are answering pulses.
     pub(super) fn responsive_voters(&self, roster: &Roster) -> BTreeSet<Uid> {
         let is_responsive = |uid: &Uid| self.contacts.get(uid).is_some_and(Contact::is_responsive);

@@ -197,6 +197,11 @@ impl ClusterView {
             && (self.awaits_roster || !self.standing.is_barred)
     }
 
+    /// Returns whether the work of this member waits for the first active roster.
+    pub(crate) fn is_waiting_for_roster(&self) -> bool {
+        self.awaits_roster && self.is_in_good_standing()
+    }
+
     /// Describes why the cluster runs no singletons and entities, if its founder is the reason.
     pub(crate) fn describe_unguarded_founder(&self) -> Option<String> {
         let founder = self.unguarded_founder.as_ref()?;

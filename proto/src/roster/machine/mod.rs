@@ -302,6 +302,24 @@ impl Failover {
         silent.map(|contact| &contact.node).filter(is_seat)
     }
 
+    /// Returns the seats for which a roster in shadow mode waits, as far as this node knows.
+    ///
+    /// The list is empty during a safety margin, for which all seats wait.
+    #[must_use]
+    pub fn awaited_seats(&self, now: Instant) -> Vec<&UniqueAddress> {
+        let Some(roster) = &self.roster else { return Vec::new() };
+        let margin_until = self.members.margin_until.max(self.carried_holds.long);
+        if roster.terms().mode != Mode::Shadow || margin_until.is_some_and(|until| now < until) {
+            return Vec::new();
+        }
+        let awaited: BTreeSet<_> = match &self.relay {
+            Some(relay) => relay.unready_seats(roster).collect(),
+            None => self.heard_relays.values().flat_map(|relay| &relay.missed).copied().collect(),
+        };
+        let seats = roster.seats().iter().map(|seat| &seat.node);
+        seats.filter(|node| awaited.contains(&node.uid())).collect()
+    }
+
     /// Returns whether this node has a seat.
     #[must_use]
     pub fn is_seated(&self) -> bool {

@@ -168,9 +168,7 @@ impl Failover {
         if !has_voters || !self.members.is_eligible || is_superseded || has_rivals {
             return Mode::Closed;
         }
-        let is_ready =
-            |seat: &Seat| status(relay, seat.node.uid()).is_some_and(|status| status.is_ready);
-        if roster.seats().iter().all(is_ready) { Mode::Active } else { mode }
+        if relay.unready_seats(roster).next().is_none() { Mode::Active } else { mode }
     }
 }
 

@@ -131,16 +131,20 @@ impl Failover {
         relay.update_contacts(now, roster, &self.members);
         relay.begin_round(now, self.round);
         let until = self.relay_lease(&relay, roster);
-        let missed = relay.contacts.iter().filter(|(_, contact)| contact.is_missed());
-        let missed: Vec<_> =
-            missed.map(|(uid, _)| *uid).filter(|uid| roster.seat(*uid).is_some()).collect();
+        let is_shadow = roster.terms().mode == Mode::Shadow;
+        let missed: Vec<_> = if is_shadow {
+            relay.unready_seats(roster).take(MAX_REPORTED_SEATS).collect()
+        } else {
+            let missed = relay.contacts.iter().filter(|(_, contact)| contact.is_missed());
+            missed.map(|(uid, _)| *uid).filter(|uid| roster.seat(*uid).is_some()).collect()
+        };
         for (uid, contact) in &relay.contacts {
             let is_relay = self.heard_relays.contains_key(uid);
             let pulse = Pulse {
                 round: self.round,
                 grant: grant(contact, until, roster),
                 has_quorum: relay.has_quorum(now),
-                missed: if is_relay { missed.clone() } else { Vec::new() },
+                missed: if is_relay || is_shadow { missed.clone() } else { Vec::new() },
             };
             self.send(&contact.node, Body::Pulse(pulse));
         }
@@ -263,6 +267,8 @@ impl Failover {
 
 /// The usual number of relays.
 const RELAYS: usize = 3;
+/// The maximum number of unready seats in a pulse, which every member receives.
+const MAX_REPORTED_SEATS: usize = 8;
 /// The duration for which the roster's lease in the backend is acquired.
 pub const ANCHOR_TTL: Duration = Duration::from_secs(15);
 /// How long a relay relies on an external lease that contenders watch.

@@ -12,7 +12,7 @@ use crate::roster::pdu::{Body, Echo, Grant, MAX_VOUCHED_RELAYS, Pulse};
 #[derive(Debug)]
 pub(super) struct HeardRelay {
     pub(super) heard_at: Instant,
-    /// The seats that the relay misses.
+    /// The seats that the relay misses, or for which a roster in shadow mode waits.
     pub(super) missed: BTreeSet<Uid>,
     has_quorum: bool,
     /// Whether the relay grants nothing although it has a quorum.

@@ -2,19 +2,25 @@
 
 use std::sync::Arc;
 
+use parking_lot::Mutex;
+
+use crate::address::Address;
 use crate::deterministic::watch;
+use crate::membership::failover::FailoverStatus;
 use crate::membership::voters::VoterSet;
 use crate::node::cluster::inbox::GossipInbox;
 use crate::roster::Config;
 use crate::settings::Settings;
 
-/// The inputs of the failover driver.
+/// The inputs of the failover driver, and its report for the services.
 #[derive(Debug)]
 pub(crate) struct FailoverHandle {
     pub(crate) config: Config,
     pub(crate) inbox: GossipInbox,
     demand: watch::Sender<Demand>,
     pub(super) recorded: watch::Sender<Recorded>,
+    /// The members for which the roster waits before it opens or becomes active.
+    pub(super) awaited: Mutex<Vec<Address>>,
 }
 
 /// What the services of this node need from the roster.
@@ -26,7 +32,7 @@ pub(super) struct Demand {
 }
 
 /// The latest voter sets that the members file holds, or `None` if the node has no such file.
-pub(super) type Recorded = Option<Arc<[VoterSet]>>;
+pub(crate) type Recorded = Option<Arc<[VoterSet]>>;
 
 impl FailoverHandle {
     pub(crate) fn new(config: Config) -> Self {
@@ -38,7 +44,13 @@ impl FailoverHandle {
             inbox: GossipInbox::new(limits),
             demand: watch::Sender::default(),
             recorded: watch::Sender::default(),
+            awaited: Mutex::default(),
         }
+    }
+
+    /// Returns the status of a roster that is not active yet, which names the awaited members.
+    pub(crate) fn opening_status(&self) -> FailoverStatus {
+        FailoverStatus::opening(self.awaited.lock().clone())
     }
 
     /// Reports that the members file holds the voter sets of a view. From the first call on, this
@@ -49,6 +61,11 @@ impl FailoverHandle {
             *recorded = Some(voters);
             !is_same
         });
+    }
+
+    /// Returns a receiver of the reports to [`set_recorded`](Self::set_recorded).
+    pub(crate) fn watch_recorded(&self) -> watch::Receiver<Recorded> {
+        self.recorded.subscribe()
     }
 
     /// Asks for a roster, because this node runs singletons or entities.

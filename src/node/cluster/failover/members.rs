@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use crate::address::Address;
 use crate::deterministic::watch;
 use crate::membership::machine::{Membership, Phase};
 use crate::membership::member::{Member, MemberStatus};
@@ -79,6 +80,19 @@ impl MemberFeed {
     /// Returns whether this node is in no cluster.
     pub(super) fn is_outside(&self) -> bool {
         !matches!(self.view.borrow().phase, Phase::Member | Phase::Exiting)
+    }
+
+    /// Returns the full members that keep gossip from converging.
+    pub(super) fn blocking_convergence(&self) -> Vec<Address> {
+        let state = self.view.borrow().state.clone();
+        if state.convergence() == Convergence::Reached {
+            return Vec::new();
+        }
+        let nodes = alive(&state).filter(|member| !member.status().is_entering()).map(Member::node);
+        nodes
+            .filter(|node| !state.seen().contains(*node) || state.unreachable().contains(*node))
+            .map(|node| node.address().clone())
+            .collect()
     }
 
     /// Describes why the cluster cannot have a roster, or returns `None` if it can.

@@ -160,6 +160,7 @@ impl FailoverDriver {
     pub(crate) async fn run(&mut self, membership: &mut Membership) {
         loop {
             let has_messages = self.step(membership);
+            self.publish_awaited();
             let standing = self.machine.standing(now());
             let has_news = self.machine.poll_record()
                 || !self.evicted.is_empty()
@@ -284,10 +285,23 @@ impl FailoverDriver {
             _ if !self.is_engaged || self.machine.has_departed() || self.members.is_outside() => {
                 FailoverStatus::Unused
             }
-            _ => {
-                self.members.obstacle().map_or(FailoverStatus::Opening, FailoverStatus::unavailable)
-            }
+            _ => match self.members.obstacle() {
+                Some(reason) => FailoverStatus::unavailable(reason),
+                None => self.handle.opening_status(),
+            },
         }
+    }
+
+    /// Publishes the members for which the roster waits. A roster opens once gossip has converged,
+    /// and becomes active once all seats are ready.
+    fn publish_awaited(&self) {
+        let awaited = if self.is_engaged && self.awaits_roster && self.machine.roster().is_none() {
+            self.members.blocking_convergence()
+        } else {
+            let seats = self.machine.awaited_seats(now());
+            seats.into_iter().map(|node| node.address().clone()).collect()
+        };
+        *self.handle.awaited.lock() = awaited;
     }
 
     /// Returns the voters of the roster, and of the next epochs that this node votes for.

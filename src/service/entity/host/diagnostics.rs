@@ -91,7 +91,9 @@ impl Kind {
             self.eligibility().and_then(|eligibility| eligibility.refusal(&self.name))
         {
             let message = format!("{} hosts no entities", core.address());
-            return vec![self.problem(Code::EntityHostMismatch, message).with_detail(error)];
+            let problem = self.problem(Code::EntityHostMismatch, message).with_detail(error);
+            let stores = self.eligibility().and_then(|host| host.describe_stores(self));
+            return vec![stores.into_iter().fold(problem, Diagnostic::with_detail)];
         }
         let is_file_unused = self.is_file_unused();
         let standby_reason = self.standby_reason();
@@ -243,7 +245,7 @@ impl Kind {
                 self.problem(Code::EntitySuspended, format!("not started, because {reason}")),
             );
         }
-        let awaits_roster = view.awaits_roster && view.is_in_good_standing();
+        let awaits_roster = view.is_waiting_for_roster();
         if !awaits_roster && !view.may_run_exclusive_work() {
             // Other members, if any are reachable, may have more accurate information.
             let status =
@@ -261,7 +263,7 @@ impl Kind {
             ));
         }
         if awaits_roster {
-            return Some(waiting("until the members have agreed on a roster".to_owned()));
+            return Some(waiting(cluster.failover().opening_status().to_string()));
         }
         let coordinator =
             not_running_reason(core, &format!("{INTERNAL_SINGLETON_PREFIX}{}", self.name))?;

@@ -58,7 +58,7 @@ impl Members {
             newcomers: nodes.iter().copied().filter(is_newcomer).cloned().collect(),
             ..View::default()
         };
-        let awaits_roster = cluster.awaits_roster && cluster.is_in_good_standing();
+        let awaits_roster = cluster.is_waiting_for_roster();
         Self { view, standing: cluster.standing.clone(), awaits_roster }
     }
 }

@@ -18,6 +18,7 @@ impl Task {
         let is_eligible = |member: &Member| self.config.selector.includes(member.profile());
         let is_joining = state.self_member().is_some_and(|member| member.status().is_entering());
         let unguarded = self.singletons.cluster.view().borrow().describe_unguarded_founder();
+        let awaits_roster = self.singletons.cluster.view().borrow().is_waiting_for_roster();
         let problem = if self.actor.is_some() && self.starting.is_none() {
             None
         } else if self.groups.has_member(name) {
@@ -34,7 +35,7 @@ impl Task {
             let message =
                 "starting on this node; tells are buffered for up to `association.give_up_after`";
             Some(self.problem(Code::SingletonWaiting, message))
-        } else if !is_active && !is_joining {
+        } else if !is_active && !is_joining && !awaits_roster {
             // The other side of a partition may be about to down this node.
             let reason = match self.singletons.cluster.phase() {
                 Phase::Member => "may be downed",
@@ -126,6 +127,12 @@ impl Task {
         if is_joining {
             let detail = "this node is not up yet and has not learned the singleton's location";
             return not_running.caused_by(Code::MemberNotUp).with_detail(detail);
+        }
+        let cluster = &self.singletons.cluster;
+        let awaits_roster = cluster.view().borrow().is_waiting_for_roster();
+        if awaits_roster {
+            let problem = self.problem(Code::SingletonWaiting, "waiting for the first roster");
+            return problem.with_detail(cluster.failover().opening_status());
         }
         let standbys = self.groups.standby_nodes(&self.config.name);
         match standbys.iter().find(|node| state.unreachable().contains(node)) {
