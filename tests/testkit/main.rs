@@ -24,6 +24,7 @@ mod journals;
 mod leases;
 mod leaving;
 mod members;
+mod members_files;
 mod merges;
 mod message_limits;
 mod network;

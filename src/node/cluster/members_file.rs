@@ -20,7 +20,7 @@
 //! A line `# voters: ADDRESS ADDRESS` lists a set of voters that may still be running the cluster,
 //! beginning with the oldest. Version `06f4296f` reads the line as a comment.
 //!
-//! A line `# store ID GENERATION KIND` names a file store that has data of a kind of entities. That
+//! A line `# store ID GENERATION KIND` names a store that has data of a kind of entities. That
 //! line is a comment for `06f4296f` too.
 //!
 //! # Forming a cluster from members files
@@ -91,10 +91,10 @@ pub(crate) struct MembersRecord {
     pub(crate) kind_files: KindFiles,
 }
 
-/// The file stores that have data of entity kinds, each with how often it has been reclaimed.
+/// The stores that have data of entity kinds, each with how often it has been reclaimed.
 pub(crate) type KindFiles = BTreeMap<KindFile, u64>;
 
-/// A file store that has data of a kind of entities.
+/// A file or a database that has data of a kind of entities.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct KindFile {
     pub(crate) kind: String,
@@ -104,12 +104,12 @@ pub(crate) struct KindFile {
 
 #[cfg(feature = "entities")]
 impl Cluster {
-    /// Returns the file stores that this node remembers.
+    /// Returns the stores that this node remembers.
     pub(crate) fn kind_files(&self) -> KindFiles {
         self.shared.kind_files.borrow().clone()
     }
 
-    /// Adds a file store to the members file.
+    /// Adds a store to the members file.
     pub(crate) fn remember_kind_file(&self, file: KindFile, generation: u64) {
         self.shared.kind_files.send_if_modified(|files| {
             let is_new = match files.get(&file) {
@@ -160,7 +160,7 @@ pub(crate) struct MembersFile {
 }
 
 impl MembersFile {
-    /// Reads the file at startup, and checks that the file can be written. Does not change the file.
+    /// Reads the file at startup, and checks that it can be written, without changing it.
     ///
     /// Returns the cause and the remedy if the file is unusable.
     pub(crate) fn open(&self) -> Result<Option<MembersRecord>, String> {
@@ -262,8 +262,8 @@ impl MembersFile {
     /// Writes the file on a thread of its own, because a runtime cannot shut down while one of its
     /// blocking tasks hangs.
     ///
-    /// A blocking task waits for that thread, so that a healthy write ends before the process exits,
-    /// and a paused clock does not advance meanwhile. The task gives up after the caller is gone.
+    /// A blocking task waits for that thread, so that a healthy write ends before the process
+    /// exits, and a paused clock stands still meanwhile. The task gives up once the caller is gone.
     async fn write_in_background(&self, core: &Core, record: MembersRecord) -> io::Result<()> {
         let file = self.clone();
         let (thread_tx, thread_rx) = mpsc::sync_channel(1);
@@ -569,9 +569,9 @@ const DATA_CENTRE_PREFIX: &str = "# in ";
 const ROLE_PREFIX: &str = "# as ";
 /// The prefix of a line that lists a set of voters.
 const VOTERS_PREFIX: &str = "# voters: ";
-/// The prefix of a line that names a file store.
+/// The prefix of a line that names a store.
 const STORE_PREFIX: &str = "# store ";
-/// The maximum number of remembered file stores, whose lines then take about half of the file.
+/// The maximum number of remembered stores, whose lines then take about half of the file.
 #[cfg(feature = "entities")]
 const MAX_KIND_FILES: usize = 512;
 /// The number of members per data centre that are recorded in preference to additional, older
