@@ -2,8 +2,10 @@
 //! accepts a singleton.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
+mod slow_disks;
 mod voters;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -19,6 +21,7 @@ use tellwire::singleton::{Singleton, SingletonError};
 use tellwire::testkit::cluster::Seeds;
 use tellwire::testkit::network::NetworkBuilder;
 use tellwire::testkit::{Leases, Network};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 /// Guarantee: seed-restart.
@@ -286,8 +289,8 @@ async fn check_random_restarts(guard: Guard) {
     }
 }
 
-/// Draws the order and the delays of partitions, crashes and restarts of any nodes. Then heals the
-/// network and restarts the crashed nodes, after which the cluster must recover.
+/// Draws the order and the delays of partitions, crashes, shutdowns and restarts of any nodes. Then
+/// heals the network and restarts the stopped nodes, after which the cluster must recover.
 ///
 /// With members files, a run may also have a minimum size, slow disks, or a singleton that first
 /// starts during the faults.
@@ -311,15 +314,22 @@ async fn check_random_faults(guard: Guard) {
             (builder.start().await.unwrap(), Runs::default())
         };
         network.members().all_up(size).await;
-        // Until the first work starts, a file that lags behind is a stale file.
-        for node in (0..size).filter(|_| first_work == 0) {
-            let delay = rng.choice([0, 0, 0, 30, 2_000]).unwrap();
-            network.delay_members_file(node, Duration::from_millis(delay)).unwrap();
+        let disks = (0..size).map(|_| rng.choice([0, 0, 0, 30, 2_000, 2_000, 30_000]).unwrap());
+        let disks = Vec::from_iter(disks.map(Duration::from_millis));
+        for (node, delay) in disks.iter().enumerate() {
+            network.delay_members_file(node, *delay).unwrap();
         }
-        let has_work = first_work == 0;
-        let mut faults =
-            Faults { network: &network, runs: &runs, connections, rng, side: Vec::new(), has_work };
-        let mut history = vec![format!("minimum {minimum}, work after {first_work} faults")];
+        let mut faults = Faults {
+            network: &network,
+            runs: &runs,
+            connections,
+            rng,
+            side: Vec::new(),
+            has_work: first_work == 0,
+            shutdowns: BTreeMap::new(),
+        };
+        let mut history =
+            vec![format!("minimum {minimum}, work after {first_work} faults, disks {disks:?}")];
         for step in 1..=count {
             let fault = faults.inject().await;
             // A second cluster needs about half a minute before it runs the singleton.
@@ -332,7 +342,11 @@ async fn check_random_faults(guard: Guard) {
             history.push(format!("{fault}, {delay:?}, {} overlaps", runs.overlaps()));
         }
         println!("TELLWIRE_SEED={seed}, {size} nodes: {history:#?}");
-        faults.restart((0..size).filter(|node| !network.is_live(*node))).await;
+        faults.restart(Vec::from_iter((0..size).filter(|node| !faults.is_running(*node)))).await;
+        // A write must be faster than the timeouts of the protocol, or the cluster cannot recover.
+        for (node, delay) in disks.into_iter().enumerate() {
+            network.delay_members_file(node, delay.min(Duration::from_secs(2))).unwrap();
+        }
         for connection in &faults.connections {
             connection.set_away(false);
         }
@@ -351,6 +365,8 @@ struct Faults<'a> {
     side: Vec<usize>,
     /// Whether the nodes host the singleton.
     has_work: bool,
+    /// The graceful shutdowns of the nodes that have not been restarted yet.
+    shutdowns: BTreeMap<usize, JoinHandle<()>>,
 }
 
 impl Faults<'_> {
@@ -366,13 +382,13 @@ impl Faults<'_> {
         let node = *some[..candidates].iter().find(is_on_larger_side).unwrap_or(&some[0]);
         some.truncate(if self.rng.bool() { size / 2 } else { self.rng.usize(1..=size) });
         let is_whole = self.side.is_empty();
-        match self.rng.u8(..12) {
+        match self.rng.u8(..15) {
             0..=5 if is_whole => self.side.clone_from(&some),
             0 => self.side.clone_from(&some),
             1 => self.side.clear(),
             2 => self.switch_sides(node),
             3..=5 => {
-                self.network.crash(node).await.unwrap();
+                self.crash(node).await;
                 sleep(critical_delay(&mut self.rng)).await;
                 self.switch_sides(node);
                 separate(self.network, &self.side);
@@ -380,12 +396,12 @@ impl Faults<'_> {
                 return format!("restart {node} on the other side: {:?}", self.side);
             }
             6 | 7 => {
-                self.network.crash(node).await.unwrap();
+                self.crash(node).await;
                 return format!("crash {node}");
             }
             8 => {
                 for &node in &some {
-                    self.network.crash(node).await.unwrap();
+                    self.crash(node).await;
                 }
                 return format!("crash {some:?}");
             }
@@ -394,6 +410,12 @@ impl Faults<'_> {
                     connection.set_away(some.contains(&node));
                 }
                 return format!("no backend for {some:?}");
+            }
+            10 | 11 => {
+                for &node in &some {
+                    self.shut_down(node);
+                }
+                return format!("shut down {some:?}");
             }
             _ => {
                 self.restart(some.clone()).await;
@@ -404,9 +426,30 @@ impl Faults<'_> {
         format!("separate {:?}", self.side)
     }
 
+    /// Starts a graceful shutdown, which later faults may interrupt.
+    fn shut_down(&mut self, index: usize) {
+        if self.is_running(index) {
+            let node = self.network.node(index).unwrap();
+            let shutdown = tokio::spawn(async move { drop(node.shutdown(MINUTE).await) });
+            self.shutdowns.insert(index, shutdown);
+        }
+    }
+
+    async fn crash(&mut self, node: usize) {
+        self.network.crash(node).await.unwrap();
+        if let Some(shutdown) = self.shutdowns.remove(&node) {
+            shutdown.abort();
+        }
+    }
+
+    fn is_running(&self, node: usize) -> bool {
+        self.network.is_live(node) && !self.shutdowns.contains_key(&node)
+    }
+
     /// Restarts nodes with a working connection to the backend, without which they do not start.
-    async fn restart(&self, nodes: impl IntoIterator<Item = usize>) {
+    async fn restart(&mut self, nodes: impl IntoIterator<Item = usize>) {
         for node in nodes {
+            self.crash(node).await;
             self.connections[node].set_away(false);
             let node = self.network.restart(node).await.unwrap();
             if self.has_work {
@@ -417,8 +460,8 @@ impl Faults<'_> {
 
     fn start_work(&mut self) {
         self.has_work = true;
-        for node in self.network.nodes() {
-            self.runs.host(&node).unwrap();
+        for node in (0..self.network.size()).filter(|node| self.is_running(*node)) {
+            self.runs.host(&self.network.node(node).unwrap()).unwrap();
         }
     }
 

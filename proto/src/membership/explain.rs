@@ -65,6 +65,8 @@ pub struct Explanation {
     /// The members that must see the current state, and have not seen it yet. These members block
     /// convergence.
     pub not_seen: Vec<UniqueAddress>,
+    /// Whether a member may be in `not_seen` because it has yet to write its members file.
+    pub(super) is_recording_change: bool,
     /// The unreachable data centres, with their observers. An unreachable data centre does not
     /// block convergence, and its members are not downed automatically.
     pub unreachable_data_centres: Vec<LostDataCentre>,
@@ -419,6 +421,13 @@ impl Explanation {
         }
         if !self.not_seen.is_empty() {
             writeln!(f, "  has not seen this version: {}", list(&self.not_seen))?;
+            if self.is_recording_change {
+                writeln!(
+                    f,
+                    "  a member must first write this change to its members file; if the wait \
+                     lasts, check the member's disk, or down the member"
+                )?;
+            }
         }
         for accusation in &self.accusations {
             let subject = &accusation.subject;

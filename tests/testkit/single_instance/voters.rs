@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tellwire::Node;
+use tellwire::diagnostic::Code;
 use tellwire::membership::{Member, MemberStatus, Phase};
 use tellwire::node::{Actor, Context, NodeBuilder};
 use tellwire::settings::Preset;
@@ -116,6 +117,50 @@ async fn first_work_runs_once_if_restarted_majority_is_cut_off() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn first_work_runs_once_if_majority_misses_promotion() {
+    let network = three_of_five().await;
+    for node in [3, 4] {
+        network.restart(node).await.unwrap();
+    }
+    let leader = network.node(0).unwrap().cluster();
+    while leader.members().iter().filter_map(Member::up_number).count() < 5 {
+        sleep(Duration::from_millis(1)).await;
+    }
+    separate(&network, &[1, 2]);
+    sleep(Duration::from_secs(3)).await;
+    for node in [0, 3, 4] {
+        network.restart(node).await.unwrap();
+    }
+    start_first_work(&network).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn unconfirmed_cluster_names_awaited_voters() {
+    let network = lan(3).seeds([0]).start().await.unwrap();
+    network.members().all_up(3).await;
+    for node in 0..3 {
+        network.crash(node).await.unwrap();
+    }
+    let founder = network.restart(0).await.unwrap().cluster();
+    network.restart(1).await.unwrap();
+    sleep(Duration::from_millis(3_500)).await;
+    separate(&network, &[0]);
+    until("node 0 forms a cluster", || founder.phase() == Phase::Member).await;
+    let blockers = async || {
+        let mut all = founder.explain().await.unwrap().diagnostics();
+        all.retain(|problem| problem.code == Code::ClusterFormationBlocked);
+        all
+    };
+    let [blocker] = &blockers().await[..] else { panic!("expected one diagnostic") };
+    let is_named = |node| blocker.message.contains(network.address(node).unwrap().as_str());
+    assert_eq!([0, 1, 2].map(is_named), [false, true, true], "{blocker}");
+
+    network.recover();
+    network.members().all_up(2).await;
+    assert_eq!(blockers().await, []);
+}
+
+#[tokio::test(start_paused = true)]
 async fn member_without_work_outlives_restart_of_majority() {
     let network = lan(3).seeds([0]).start().await.unwrap();
     network.members().all_up(3).await;
@@ -193,7 +238,7 @@ async fn members_that_have_left_together_wait_for_their_successor() {
     }
 }
 
-struct SlowToStop;
+pub(super) struct SlowToStop;
 
 impl Actor<u64> for SlowToStop {
     async fn receive(&mut self, _: u64, _: &mut Context) {}
@@ -203,8 +248,20 @@ impl Actor<u64> for SlowToStop {
     }
 }
 
+/// Starts five nodes without work, and lets the cluster remove nodes 3 and 4 after a crash.
+pub(super) async fn three_of_five() -> Network {
+    let network = lan(5).seeds([0]).start().await.unwrap();
+    network.members().all_up(5).await;
+    for node in [3, 4] {
+        network.crash(node).await.unwrap();
+    }
+    sleep(MINUTE / 2).await;
+    network.members().all_up(3).await;
+    network
+}
+
 /// Lets two clusters form, and then starts the singleton on all nodes.
-async fn start_first_work(network: &Network) {
+pub(super) async fn start_first_work(network: &Network) {
     sleep(MINUTE).await;
     let runs = Runs::default();
     for node in network.nodes() {
@@ -213,6 +270,6 @@ async fn start_first_work(network: &Network) {
     runs.check_and_heal(network).await;
 }
 
-fn has_status(observer: &Node, status: MemberStatus) -> bool {
+pub(super) fn has_status(observer: &Node, status: MemberStatus) -> bool {
     observer.cluster().members().iter().any(|member| member.status() == status)
 }

@@ -69,12 +69,12 @@ impl RemovalTime {
 /// Whether a node marks its current state as seen.
 ///
 /// A node withholds its mark while running its exit tasks, in order to delay the convergence that
-/// would remove the node.
+/// would remove the node. A node also withholds its mark while it records a change of the voters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum OwnMark {
     /// The node marks the state as seen.
     Give,
-    /// The node leaves the state unmarked, because its exit tasks have not finished.
+    /// The node leaves the state unmarked, because the node is not ready for the leader to act.
     Withhold,
 }
 

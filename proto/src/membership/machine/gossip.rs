@@ -52,6 +52,10 @@ impl Membership {
         let from = envelope.from.clone();
         let is_farewell = envelope.gossip.confirms_exit(&from);
         let mut receiver = self.receiver();
+        if self.gossip.has_seen(&self.own) && envelope.gossip.clock == *self.gossip.clock() {
+            // The mark exists already, and the sender may lack it.
+            receiver.mark = self.undeferred_mark();
+        }
         // Also withhold the seen mark on the state that first shows this node as `Exiting`. The
         // mark would signal that the handoff is complete.
         let is_exiting = envelope.gossip.index_if_exiting(&self.own).is_some();
@@ -66,6 +70,7 @@ impl Membership {
                     self.gossip = received.gossip;
                     self.is_changed = true;
                 }
+                self.owe_mark(&from);
                 self.continue_exchange(received.reply, from);
             }
             Err(refusal) => self.refuse_gossip(now, &from, &refusal),

@@ -34,6 +34,7 @@
 //! | `termination` | Ending this node's membership |
 //! | `rejoin` | Rejoining as a new incarnation |
 //! | `votes` | Keeping a former member from counting in two clusters |
+//! | `recording` | Withholding the seen mark until the members file holds the next voters |
 //! | `succession` | Forming a cluster once the previous cluster's lease has expired |
 //! | `cluster_merge` | Merging two clusters |
 //! | `other_clusters` | Tracking other clusters |
@@ -76,6 +77,7 @@ mod non_member_diagnostics;
 mod other_clusters;
 mod peer_discovery;
 mod probation;
+mod recording;
 mod rejoin;
 mod reporting;
 mod succession;
@@ -248,6 +250,7 @@ pub struct Membership {
     pending_formation: Option<joining::PendingFormation>,
     succession: succession::Succession,
     votes: votes::Votes,
+    recording: recording::Recording,
     /// The addresses of lost members, which are probed for other clusters.
     lost_addresses: VecDeque<Address>,
     /// The seeds that are or were in the same cluster as this node.
@@ -344,6 +347,7 @@ impl Membership {
             pending_formation: None,
             succession: succession::Succession::default(),
             votes: votes::Votes::default(),
+            recording: recording::Recording::default(),
             lost_addresses: VecDeque::new(),
             member_seeds: BTreeSet::new(),
             notice_times: LiteMap::new(),
@@ -428,6 +432,11 @@ impl Membership {
     /// Returns the next PDU to send, if any.
     pub fn poll_transmit(&mut self) -> Option<Transmit> {
         while let Some(entry) = self.next_pending_send() {
+            match &entry {
+                PendingSend::Welcome(to) if self.defer_welcome(to) => continue,
+                PendingSend::Welcome(to) | PendingSend::State(to) => self.owe_mark(to),
+                PendingSend::Pdu(..) | PendingSend::Status(_) => {}
+            }
             if let Some(transmit) = self.build_transmit(entry) {
                 return Some(transmit);
             }
@@ -596,6 +605,7 @@ impl Membership {
             self.update_agreed_members();
             self.update_votes();
             self.check_lost_voters(now);
+            self.mark_if_recorded();
             self.prune_possibly_running();
             self.record_remote_losses(now);
             self.end_probations(now);
@@ -613,9 +623,14 @@ impl Membership {
         self.is_changed = true;
     }
 
-    /// Returns whether this node marks its state as seen. An `Exiting` node withholds the mark
-    /// until its handoff is complete.
+    /// Returns whether this node marks a new version as seen right away.
     fn seen_mark(&self) -> OwnMark {
+        if self.defers_marks() { OwnMark::Withhold } else { self.undeferred_mark() }
+    }
+
+    /// Returns whether this node marks its state as seen, regardless of its members file. An
+    /// `Exiting` node withholds the mark until its handoff is complete.
+    fn undeferred_mark(&self) -> OwnMark {
         match self.own_status() {
             Some(MemberStatus::Exiting) if self.termination.handoff_done_at.is_none() => {
                 OwnMark::Withhold

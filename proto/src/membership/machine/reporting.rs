@@ -44,6 +44,9 @@ impl Membership {
             delays.iter().map(|text| Diagnostic::new(Code::NodeNotJoined, self_address, text)),
         );
         reported.extend(self.fragility_diagnostic(now, &view));
+        if let Some(message) = self.describe_unconfirmed(now) {
+            reported.push(cluster_diagnostic(Code::ClusterFormationBlocked, &message));
+        }
         if self.is_member() && self.may_be_removed() {
             let message = "the process was paused, and may have been removed meanwhile; it admits \
                  no new members until half of the members that it monitors have answered";
@@ -75,6 +78,7 @@ impl Membership {
             refused,
             islands: self.other_clusters(now),
             not_seen: blockers.not_seen.into_iter().cloned().collect(),
+            is_recording_change: self.is_recording_change(),
             unreachable_data_centres: self.unreachable_data_centres(),
             accusations: self.unreachability_reports(&blockers.unreachable),
             cross_centre_outcomes: self.cross_centre_outcomes(),

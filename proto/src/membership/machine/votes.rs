@@ -1,21 +1,23 @@
 //! Votes that outlive a membership: which [voter sets](crate::membership::voters) this node
 //! remembers, and how they restrict a cluster that replaces an earlier one.
 //!
-//! The voters may change only after a quorum of them remembers the new set. With a roster, that is
-//! the quorum that accepts the change. Without a roster, the leader acts on convergence, so each
-//! member remembers the result of a downing or a departure as soon as the member hears of it.
+//! The voters may change only after a quorum of the voters remembers the new set. With a roster,
+//! that quorum accepts the change. Without a roster, the leader acts on convergence, so a member
+//! remembers the result of a join, a downing or a departure before marking the state as seen (see
+//! `recording`). The member also remembers the previous set until all members have seen the result,
+//! because a side that has missed the result may continue with the previous set.
 //!
 //! A cluster is *unconfirmed* while it lacks such a quorum, which happens in two ways:
 //!
 //! - The cluster replaces an earlier one. An answer is no promise, because a counted node may go on
 //!   to help another founder.
-//! - Most voters of a cluster without a roster have restarted, and may form a cluster of their own.
+//! - Most voters of a cluster without a roster have restarted, and may form another cluster.
 //!
-//! An unconfirmed cluster promotes no further member and opens no roster. It ends unless enough
-//! voters join it in time.
+//! An unconfirmed cluster promotes no further member and opens no roster. The cluster ends unless
+//! enough voters join in time.
 //!
 //! The rules apply to the nodes that can follow a roster, in a single data centre. With a lease
-//! backend, the cluster's lease makes them unnecessary.
+//! backend, the cluster's lease makes the rules unnecessary.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,7 +26,7 @@ use std::time::{Duration, Instant};
 use super::downing::has_vote;
 use super::{FormationRule, Membership, Phase};
 use crate::address::{Address, UniqueAddress};
-use crate::membership::explain::{describe_uncounted, list};
+use crate::membership::explain::{describe_uncounted, list, seconds};
 use crate::membership::leader;
 use crate::membership::member::{Member, MemberStatus};
 use crate::membership::pdu::MembershipPdu;
@@ -37,8 +39,10 @@ pub(super) struct Votes {
     earlier: Vec<VoterSet>,
     /// The sets of the current membership.
     current: Vec<VoterSet>,
-    /// The full members, as of the latest state in which any of them was staying.
+    /// The full members, as of the latest state in which any full member was staying.
     full_members: Option<VoterSet>,
+    /// The sets in `current` that may replace the full members, if there is no roster.
+    successors: Vec<VoterSet>,
     /// The possible voters of the roster, if this node follows one.
     roster: Vec<VoterSet>,
     /// The union of `earlier` and `current`.
@@ -70,7 +74,7 @@ impl Membership {
         self.update_votes();
     }
 
-    /// Returns whether this node's cluster lacks a quorum of the voters that it succeeds.
+    /// Returns whether this node's cluster lacks a quorum of the earlier voters.
     #[must_use]
     pub fn is_unconfirmed(&self) -> bool {
         self.votes.unconfirmed_since.is_some()
@@ -92,6 +96,7 @@ impl Membership {
         let newcomers = || {
             voter_set(self.gossip.members().filter(|member| member.status().is_entering()), None)
         };
+        self.votes.successors.clear();
         if self.has_other_centres() {
             self.votes.current.clear();
         } else if is_superseded {
@@ -101,10 +106,15 @@ impl Membership {
             self.votes.current.clone_from(&self.votes.roster);
         } else if is_alive && self.is_bootstrapping() && !self.votes.earlier.is_empty() {
             self.votes.current = Vec::from_iter(newcomers());
+            self.votes.successors.clone_from(&self.votes.current);
         } else if is_alive && self.staying_full_members().next().is_some() {
-            // Newcomers that outlive all full members keep remembering them.
-            let up = self.gossip.members().filter(|member| member.status() == MemberStatus::Up);
-            self.votes.current = full_members.iter().cloned().chain(voter_set(up, role)).collect();
+            // Newcomers that outlive all full members keep remembering the full members.
+            let agreed = voter_set(self.agreed_members.values().filter(|m| has_vote(m)), role);
+            let mut successors = self.next_voter_sets(role);
+            successors.retain(|set| Some(set) != full_members.as_ref());
+            let sets = agreed.iter().chain(&full_members).chain(&successors);
+            self.votes.current = sets.cloned().collect();
+            self.votes.successors = successors;
         }
         if full_members.is_some() {
             self.votes.full_members = full_members;
@@ -112,7 +122,7 @@ impl Membership {
         self.votes.combine();
     }
 
-    /// Makes a cluster without a roster unconfirmed if it has lost a quorum without a decision.
+    /// Makes a cluster without a roster unconfirmed if a quorum was lost without a decision.
     pub(super) fn check_lost_voters(&mut self, now: Instant) {
         if !self.keeps_votes_in_file() || !self.may_decide() || !self.votes.roster.is_empty() {
             return;
@@ -147,15 +157,35 @@ impl Membership {
     }
 
     /// Returns whether the members that have left together with this node could form a cluster
-    /// without it. They would not know of a newcomer that this node admits now.
+    /// without this node. Those members would not know of a newcomer that this node admits now.
     pub(super) fn may_be_outvoted(&self) -> bool {
-        let has_quorum_without_self = |set: &VoterSet| {
-            let others = set.addresses().iter().filter(|voter| *voter != self.own.address());
-            set.has_quorum_in(&others.cloned().collect())
-        };
         self.keeps_votes_in_file()
             && self.has_been_handed_over()
-            && self.votes.full_members.as_ref().is_some_and(has_quorum_without_self)
+            && self.votes.full_members.as_ref().is_some_and(|set| self.has_quorum_without_self(set))
+    }
+
+    /// Returns whether this node's members file, and not a roster, guards changes of the voters.
+    pub(super) fn records_without_roster(&self) -> bool {
+        self.keeps_votes_in_file() && self.votes.roster.is_empty()
+    }
+
+    /// Returns whether the members mark the current state only after writing their members files.
+    pub(super) fn is_recording_change(&self) -> bool {
+        self.records_without_roster() && !self.votes.successors.is_empty()
+    }
+
+    /// Returns whether the next change of the voters is safe only if this node records the change.
+    pub(super) fn needs_own_record(&self) -> bool {
+        let Votes { earlier, full_members, successors, .. } = &self.votes;
+        if !successors.iter().any(|set| self.has_quorum_without_self(set)) {
+            return false;
+        }
+        // A `Down` or `Exiting` member marks a state without recording the state's voters.
+        let has_marked =
+            |member: &&Member| !member.status().is_ending() && self.gossip.has_seen(member.node());
+        let marked = self.gossip.members().filter(has_marked);
+        let marked = marked.map(|member| member.node().address().clone()).collect();
+        earlier.iter().chain(full_members).any(|set| !set.has_quorum_in(&marked))
     }
 
     /// Tells a node that is looking for a cluster in which groups this node counts.
@@ -166,19 +196,19 @@ impl Membership {
         }
     }
 
-    /// Records the sets that `from` remembers, which may be this node, and contacts their voters.
+    /// Records the sets that `from` remembers, and contacts the voters. `from` may be this node.
     pub(super) fn process_voters(&mut self, from: &UniqueAddress, sets: Vec<VoterSet>) {
         self.joiner.refer_to(sets.iter().flat_map(VoterSet::addresses));
         self.votes.reports.insert(from, sets);
     }
 
-    /// Returns the nodes that count in `group`, or `None` if this node is not among them.
+    /// Returns the nodes that count in `group`, or `None` if this node does not count.
     pub(super) fn counted_in(&self, group: &BTreeSet<Address>) -> Option<BTreeSet<Address>> {
         let counted = self.votes.reports.counted(group.clone());
         counted.contains(self.own.address()).then_some(counted)
     }
 
-    /// Marks the cluster that this node has just formed as unconfirmed, if it replaces another.
+    /// Marks this node's new cluster as unconfirmed, if the cluster replaces an earlier cluster.
     pub(super) fn begin_confirmation(&mut self, now: Instant) {
         let is_needed = self.formation_basis.is_some() && !self.votes.remembered.is_empty();
         self.votes.unconfirmed_since = is_needed.then_some(now);
@@ -194,7 +224,7 @@ impl Membership {
         self.is_unconfirmed() && self.is_bootstrapping()
     }
 
-    /// Confirms this node's cluster, or ends the cluster if it must never run work. Returns whether
+    /// Confirms this node's cluster, or ends a cluster that must never run work. Returns whether
     /// the cluster continues.
     pub(super) fn confirm_or_dissolve(&mut self, now: Instant) -> bool {
         let reason = if let Some(since) = self.votes.unconfirmed_since {
@@ -222,7 +252,28 @@ impl Membership {
         false
     }
 
-    /// Describes the nodes that are in no cluster, but wait for the voters that they remember.
+    /// Describes the voters that this node's unconfirmed cluster waits for.
+    pub(super) fn describe_unconfirmed(&self, now: Instant) -> Option<String> {
+        let since = self.votes.unconfirmed_since.filter(|_| self.may_decide())?;
+        let informed = self.informed_members();
+        let reported = informed.iter().flat_map(|member| self.votes.reports.of(member));
+        let sets = self.votes.earlier.iter().chain(reported);
+        let lacking = sets.filter(|set| !set.has_quorum_in(&informed));
+        let voters = lacking.flat_map(VoterSet::addresses);
+        let awaited: BTreeSet<_> = voters.filter(|voter| !informed.contains(*voter)).collect();
+        let remaining = CONFIRMATION_TIMEOUT.saturating_sub(now.saturating_duration_since(since));
+        (!awaited.is_empty()).then(|| {
+            format!(
+                "the cluster promotes no member and starts no singleton or entity until more of \
+                 its earlier voters have joined and written their members files; waiting for {}; \
+                 the members down themselves in {}",
+                list(&Vec::from_iter(awaited)),
+                seconds(remaining)
+            )
+        })
+    }
+
+    /// Describes the nodes that are in no cluster, but wait for remembered voters.
     pub(super) fn describe_awaited_voters(&self, now: Instant) -> Option<String> {
         if self.phase != Phase::Joining || self.can_form_since.is_some() {
             return None;
@@ -248,8 +299,22 @@ impl Membership {
         self.profile.supports_failover() && !self.downing.has_lease()
     }
 
-    fn keeps_votes_in_file(&self) -> bool {
+    pub(super) fn keeps_votes_in_file(&self) -> bool {
         self.remembers_voters() && self.joiner.rule == FormationRule::MembersFile
+    }
+
+    fn has_quorum_without_self(&self, set: &VoterSet) -> bool {
+        let others = set.addresses().iter().filter(|voter| *voter != self.own.address());
+        set.has_quorum_in(&others.cloned().collect())
+    }
+
+    /// Returns the voters after the leader's next action, without and with its promotions.
+    fn next_voter_sets(&self, role: Option<&str>) -> Vec<VoterSet> {
+        let is_up = |member: &&Member| member.status() == MemberStatus::Up;
+        let stays = |member: &&Member| is_up(member) || member.status().is_entering();
+        let without_newcomers = voter_set(self.gossip.members().filter(is_up), role);
+        let with_newcomers = voter_set(self.gossip.members().filter(stays), role);
+        without_newcomers.into_iter().chain(with_newcomers).collect()
     }
 
     /// Returns the members that have been `Up` and are not `Exiting`, including `Down` members.
@@ -259,8 +324,8 @@ impl Membership {
         })
     }
 
-    /// Returns whether all full members are leaving gracefully, so that none of them continues.
-    fn has_been_handed_over(&self) -> bool {
+    /// Returns whether all full members are leaving gracefully, so that none continues.
+    pub(super) fn has_been_handed_over(&self) -> bool {
         self.staying_full_members().next().is_none()
             && self.gossip.members().any(|member| member.up_number().is_some())
     }
@@ -283,8 +348,8 @@ impl Membership {
 
     /// Returns the members that have seen the state, and so remember this cluster's voters.
     ///
-    /// A member that has restarted since its report is left out, because it may have voted in
-    /// another cluster meanwhile.
+    /// A member that has restarted since its report is left out, because the member may have voted
+    /// in another cluster meanwhile.
     fn informed_members(&self) -> BTreeSet<Address> {
         let is_informed = |member: &&Member| {
             let node = member.node();
@@ -305,11 +370,11 @@ impl Votes {
                 sets.push(set.clone());
             }
         }
-        // Only a series of failed joins exceeds the limit. The first two sets are from the last
+        // Only a series of failed joins exceeds the limit. The first sets are from the last
         // cluster in which this node voted, and the last sets are from the latest attempts.
         let excess = sets.len().saturating_sub(MAX_VOTER_SETS);
         if excess > 0 {
-            sets.drain(2..2 + excess);
+            sets.drain(MAX_SETS_PER_CLUSTER..MAX_SETS_PER_CLUSTER + excess);
         }
         if *self.remembered != *sets {
             self.remembered = sets.into();
@@ -332,6 +397,9 @@ fn is_full_member(member: &Member) -> bool {
     member.up_number().is_some()
 }
 
+/// The most sets that one membership yields: the agreed voters, the full members, and two
+/// successors.
+const MAX_SETS_PER_CLUSTER: usize = 4;
 /// How long an unconfirmed cluster waits for voters. Exceeds the longest backoff of a rejoining
 /// node.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(20);

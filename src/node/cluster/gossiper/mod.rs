@@ -134,6 +134,7 @@ impl Gossiper {
         let core = Arc::clone(&self.core);
         let inbox = Arc::clone(&self.channels.inbox);
         let succession = Arc::clone(&self.channels.succession);
+        let mut recorded = self.channels.failover.watch_recorded();
         let phase = self.machine.phase();
         let detection_time = self.machine.detection_time();
         tracing::info!(local = %self.machine.own(), ?phase, ?detection_time, "membership started");
@@ -158,6 +159,11 @@ impl Gossiper {
                 Some(event) = self.events.next() => self.handle_node_event(event),
                 Some(command) = self.channels.commands.recv() => self.handle_command(command),
                 () = self.pending_work.done() => {}
+                Ok(()) = recorded.changed() => {
+                    let sets = recorded.borrow_and_update().clone().unwrap_or_default();
+                    let now = self.wake();
+                    self.machine.handle_recorded(now, sets);
+                }
                 (node, pdus) = self.pending_joiners.next_verified(&core) => {
                     let now = self.wake();
                     for pdu in pdus {
