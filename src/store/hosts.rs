@@ -4,7 +4,7 @@
 //! store. Each change of that status adds a numbered record, and no record is ever removed, so the
 //! store is superseded while the number of records is odd. Concurrent hosts write the same record.
 //!
-//! A file also records whether a kind has run or written in it, and which other files it has met.
+//! A store also records whether a kind has run or written in it, and which stores it has met.
 
 use std::sync::Arc;
 
@@ -52,7 +52,7 @@ impl Store {
 
     /// Queues the record that a kind has run in this file. Returns `false` if the queue is full.
     pub(crate) fn try_record_run(&self, kind: &str) -> bool {
-        self.try_write(WriteOp::AddLayout(run_record(kind)))
+        self.try_record(run_record(kind))
     }
 
     /// Returns whether a kind is recorded to have run in this file. Blocks briefly.
@@ -60,24 +60,35 @@ impl Store {
         self.has_record(&run_record(kind))
     }
 
-    /// Queues the record that a kind has data in this file. Returns `false` if the queue is full.
+    /// Queues the record that a kind has data here. Returns `false` if the queue is full.
     pub(crate) fn try_record_data(&self, kind: &str) -> bool {
-        self.try_write(WriteOp::AddLayout(data_record(kind)))
+        self.try_record(data_record(kind))
     }
 
-    /// Returns whether a kind is recorded to have written to this file. Blocks briefly.
+    /// Returns whether a kind is recorded to have written to this store. Blocks briefly.
     pub(crate) fn has_recorded_data(&self, kind: &str) -> Result<bool, StoreError> {
         self.has_record(&data_record(kind))
     }
 
-    /// Queues the record that this file has met the file `other` while it was superseded. Returns
+    /// Queues the record that this store has met the store `other` while it was superseded. Returns
     /// `false` if the queue is full.
     pub(crate) fn try_record_meeting(&self, kind: &str, other: u128, generation: u64) -> bool {
-        self.try_write(WriteOp::AddLayout(meeting_record(kind, other, generation)))
+        self.try_record(meeting_record(kind, other, generation))
     }
 
-    /// Returns whether this file has met the file `other` while it was superseded. Blocks briefly.
-    pub(crate) fn has_met(
+    /// Returns whether this store has met the store `other` while it was superseded.
+    pub(crate) async fn has_met(
+        &self,
+        kind: &str,
+        other: u128,
+        generation: u64,
+    ) -> Result<bool, StoreError> {
+        let name = StoredLayout::name(meeting_record(kind, other, generation).hash);
+        Ok(self.session().layout(name).await?.is_some())
+    }
+
+    /// Like [`has_met`](Self::has_met), but blocks briefly.
+    pub(crate) fn has_met_now(
         &self,
         kind: &str,
         other: u128,
@@ -86,8 +97,13 @@ impl Store {
         self.has_record(&meeting_record(kind, other, generation))
     }
 
-    /// Returns how often a kind has been reclaimed. Blocks briefly.
-    pub(crate) fn generation(&self, kind: &str) -> Result<u64, StoreError> {
+    /// Returns how often a kind has been reclaimed.
+    pub(crate) async fn generation(&self, kind: &str) -> Result<u64, StoreError> {
+        Ok(self.count_records(kind).await? / 2)
+    }
+
+    /// Like [`generation`](Self::generation), but blocks briefly.
+    pub(crate) fn generation_now(&self, kind: &str) -> Result<u64, StoreError> {
         Ok(self.count_records_now(kind)? / 2)
     }
 
@@ -138,8 +154,14 @@ impl Store {
         Ok(count)
     }
 
+    fn try_record(&self, record: StoredLayout) -> bool {
+        // A database receives layouts only with the next write.
+        self.try_write(WriteOp::AddLayout(record))
+            && (self.is_file() || self.try_write(WriteOp::Probe))
+    }
+
     fn has_record(&self, record: &StoredLayout) -> Result<bool, StoreError> {
-        Ok(self.backend().about(&StoredLayout::name(record.hash))?.is_some())
+        Ok(self.backend().about_once(&StoredLayout::name(record.hash))?.is_some())
     }
 
     fn count_records_now(&self, kind: &str) -> Result<u64, StoreError> {

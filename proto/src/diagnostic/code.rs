@@ -503,9 +503,9 @@ codes! {
     /// The host runs no entities, and its store stays intact.
     ///
     /// Remedy: Use the same `shards` and the same database everywhere. To return to a refused
-    /// store, stop the hosts of both stores, and run `tellwire store reclaim STORE KIND`. If a node
-    /// has lost its file, mount its disk or restore the file, or reclaim the new file to start
-    /// empty.
+    /// store, stop the hosts of both stores, and run `tellwire store reclaim STORE KIND`. If a
+    /// store is missing, mount its disk, correct its URL or restore it, or reclaim the new store to
+    /// start empty.
     EntityHostMismatch "entity.host_mismatch" "entity host is configured differently from the others",
 
     /// Another cluster uses the store.

@@ -86,9 +86,9 @@ pub enum EntitiesError {
     /// refusal lasts until [`Store::reclaim_kind`](crate::Store::reclaim_kind) is called.
     #[error(
         "entity kind `{kind}` runs or has run in another store than this node's; check that the \
-         store's disk is mounted, and that no other node hosts the kind in another store; to \
-         choose a store that is refused, stop the hosts of both and run `tellwire store reclaim \
-         STORE {kind}`; both stores keep their states"
+         store's disk is mounted or its URL is right, and that no other node hosts the kind in \
+         another store; to choose a store that is refused, stop the hosts of both and run \
+         `tellwire store reclaim STORE {kind}`; both stores keep their states"
     )]
     SecondHost {
         /// The name of the kind.

@@ -257,6 +257,57 @@ async fn second_database_is_refused_after_a_restart_until_it_is_reclaimed() {
     assert_eq!(node.entity("sum", "a").ask::<u64, u64>(&1, TIMEOUT).await, Ok(0));
 }
 
+/// Starts a host of an empty database, which adds `number`, and then a host of a database in which
+/// the sum is 500.
+async fn start_after_mistaken_host(urls: [&str; 2], number: u64) -> [(Node, Entities); 2] {
+    let [mistaken, rightful] = urls;
+    let (node, _entities) = start(None, rightful).await;
+    assert_eq!(add(&node, 500).await, 500);
+    node.shutdown(TIMEOUT).await;
+    let first = start(None, mistaken).await;
+    assert_eq!(add(&first.0, number).await, number);
+    let second = start(Some(first.0.address()), rightful).await;
+    [first, second]
+}
+
+async fn add(node: &Node, number: u64) -> u64 {
+    node.entity("sum", "a").ask(&number, TIMEOUT).await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn empty_database_gives_way_to_a_database_with_data() {
+    let Some((mistaken, rightful)) = database().zip(database()) else { return };
+    let [(node, _first), (_node, second)] =
+        start_after_mistaken_host([&mistaken, &rightful], 0).await;
+    eventually(async || (second.shards().len() == 16).then_some(())).await;
+    assert_eq!(add(&node, 0).await, 500);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_databases_with_data_are_refused_until_one_is_reclaimed() {
+    let Some((mistaken, rightful)) = database().zip(database()) else { return };
+    let urls = [mistaken.as_str(), rightful.as_str()];
+    let hosts = start_after_mistaken_host(urls, 20).await;
+    let run = |url, sql| server().unwrap().run(url, sql).unwrap();
+    let names = urls.map(|url| run(url, "SELECT current_database()"));
+    let records = "SELECT count(*) FROM tellwire.about WHERE value LIKE 'hosting change %'";
+    for ((node, entities), url) in hosts.iter().zip(urls) {
+        wait_for(node, Code::EntityHostMismatch, |problem| {
+            names.iter().all(|name| problem.detail.iter().any(|detail| detail.contains(name)))
+        })
+        .await;
+        let is_refused = || entities.shards().is_empty() && run(url, records) == "1";
+        eventually(async || is_refused().then_some(())).await;
+    }
+    // The first node keeps the cluster running, and with it the claims of both databases.
+    let [(node, first), (_node, second)] = hosts;
+    first.stop(TIMEOUT).await;
+    second.stop(TIMEOUT).await;
+    assert!(Store::connect(&rightful).await.unwrap().reclaim_kind("sum").await.unwrap());
+    let _host = start(Some(node.address()), &rightful).await;
+    assert_eq!(add(&node, 0).await, 500);
+}
+
 /// Stops the database server for `duration`, and checks that asks wait during a short outage and
 /// fail during a long outage.
 async fn check_outage(duration: Duration) {

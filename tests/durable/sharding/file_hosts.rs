@@ -157,38 +157,45 @@ async fn run(size: usize, store: &Store, number: u64) -> Result<u64, EntitiesErr
     Ok(sum)
 }
 
-/// Lets each of two stores with states lose against the other one, and reclaims it.
-async fn check_loser_is_refused_until_reclaimed(first: &Store, second: &Store) {
-    let refusal = Err(EntitiesError::SecondHost { kind: "account".to_owned() });
+#[tokio::test(start_paused = true)]
+async fn databases_with_states_are_refused_until_they_are_reclaimed() {
+    let stores = [(); 2].map(|()| SimulatedDatabase::new().connect().store());
+    let [first, second] = &stores;
     assert_eq!((run(2, first, 500).await, run(2, second, 20).await), (Ok(500), Ok(20)));
-    for (winner, loser, sums) in [(first, second, [501, 20]), (second, first, [21, 501])] {
-        meet(winner, loser).await;
+    meet(first, second).await;
+    for (store, sum) in stores.iter().zip([501, 20]) {
         for size in [2, 1] {
-            assert_eq!(run(size, loser, 0).await, refusal);
-            assert_eq!(run(size, winner, 0).await, Ok(sums[0]));
+            assert!(matches!(run(size, store, 0).await, Err(EntitiesError::SecondHost { .. })));
         }
-        assert!(!winner.reclaim_kind("account").await.unwrap());
-        assert!(loser.reclaim_kind("account").await.unwrap());
-        assert_eq!(run(2, loser, 0).await, Ok(sums[1]));
+        assert!(store.reclaim_kind("account").await.unwrap());
+        assert!(!store.reclaim_kind("account").await.unwrap());
+        assert_eq!(run(2, store, 0).await, Ok(sum));
     }
     meet(first, second).await;
-    assert_eq!(run(2, second, 0).await, refusal);
+    assert!(matches!(run(2, second, 0).await, Err(EntitiesError::SecondHost { .. })));
 }
 
 #[tokio::test(start_paused = true)]
-async fn second_database_is_refused_until_it_is_reclaimed() {
-    let [first, second] = [(); 2].map(|()| SimulatedDatabase::new().connect());
-    check_loser_is_refused_until_reclaimed(&first.store(), &second.store()).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn database_with_states_is_not_superseded_by_an_empty_database() {
-    let [rightful, mistaken] = [(); 2].map(|()| SimulatedDatabase::new().connect().store());
-    assert_eq!(run(2, &rightful, 500).await, Ok(500));
-    meet(&mistaken, &rightful).await;
-    assert_eq!(run(2, &rightful, 0).await, Ok(500));
-    meet(&rightful, &mistaken).await;
-    assert!(matches!(run(2, &mistaken, 0).await, Err(EntitiesError::SecondHost { .. })));
+async fn write_on_any_host_of_a_database_counts_as_its_data() {
+    for writer in 0..2 {
+        let [rightful, mistaken] = [(); 2].map(|()| SimulatedDatabase::new());
+        assert_eq!(run(1, &rightful.connect().store(), 500).await, Ok(500));
+        let network = seeded(3).await;
+        let nodes = network.nodes();
+        let start = |node: usize, database: &SimulatedDatabase| {
+            host(&nodes[node], &database.connect().store(), Role::Undeclared).unwrap()
+        };
+        let hosts = [start(0, &mistaken), start(1, &mistaken)];
+        super::settle(&hosts, &[8, 8]).await;
+        sleep(WAIT).await;
+        let mut accounts = (0..100).map(|key| nodes[2].entity("account", &key.to_string()));
+        let account = accounts.find(|account| account.location() == Some(nodes[writer].address()));
+        assert_eq!(account.unwrap().ask::<u64, u64>(&1, WAIT).await, Ok(1));
+        sleep(WAIT).await;
+        let _rightful = start(2, &rightful);
+        super::settle(&hosts, &[0, 0]).await;
+        assert_eq!(add(&nodes[2], 0).await, None);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,21 +1,31 @@
-//! Two hosts with their own files start, stop and restart in any order. No read may lack an
+//! Two hosts with their own stores start, stop and restart in any order. No read may lack an
 //! acknowledged write that any node can know of.
 
 use std::time::Duration;
 
 use tellwire::entity::{Entities, EntitiesError};
 use tellwire::node::Context;
-use tellwire::testkit::Network;
+use tellwire::testkit::{Network, SimulatedDatabase};
 use tellwire::{Node, Store};
 use tempfile::TempDir;
 use tokio::time::sleep;
 
+use self::Backend::{Database, File};
 use self::Step::{Crash, Deposit, Restart, RestartAnew, Start, Stop};
 
 const WAIT: Duration = Duration::from_secs(8);
 
-/// The node that only sends. Nodes 0 and 1 host the kind in the file with their number.
+/// The node that only sends. Nodes 0 and 1 host the kind in the store with their number.
 const SENDER: usize = 2;
+
+const BACKENDS: [[Backend; 2]; 4] =
+    [[File, File], [Database, Database], [File, Database], [Database, File]];
+
+#[derive(Debug, Clone, Copy)]
+enum Backend {
+    File,
+    Database,
+}
 
 #[derive(Debug, Clone, Copy)]
 enum Step {
@@ -33,26 +43,32 @@ enum Step {
 /// A cluster, and a model of its knowledge. Each deposit is one bit of the balance.
 struct Bank {
     network: Network,
-    files: [Store; 2],
+    backends: [Backend; 2],
+    stores: [Store; 2],
     hosts: [Option<Entities>; 2],
-    /// The acknowledged deposits in each file.
+    /// The acknowledged deposits in each store.
     deposits: [u64; 2],
-    /// The deposits that each file has, or whose file it has met.
-    known_to_file: [u64; 2],
+    /// The deposits that each store has, or whose store it has met.
+    known_to_store: [u64; 2],
     known_to_cluster: u64,
     steps: Vec<Step>,
     folder: TempDir,
 }
 
 impl Bank {
-    async fn after(steps: &[Step]) -> Self {
+    async fn after(backends: [Backend; 2], steps: &[Step]) -> Self {
         let folder = tempfile::tempdir().unwrap();
+        let open = |host: usize| match backends[host] {
+            File => Store::open(folder.path().join(host.to_string())).unwrap(),
+            Database => SimulatedDatabase::new().connect().store(),
+        };
         let mut bank = Self {
             network: new_cluster().await,
-            files: ["0", "1"].map(|name| Store::open(folder.path().join(name)).unwrap()),
+            backends,
+            stores: [0, 1].map(open),
             hosts: [None, None],
             deposits: [0; 2],
-            known_to_file: [0; 2],
+            known_to_store: [0; 2],
             known_to_cluster: 0,
             steps: Vec::new(),
             folder,
@@ -73,9 +89,9 @@ impl Bank {
     async fn apply(&mut self, step: Step) {
         match step {
             Start(host) if self.hosts[host].is_none() => {
-                self.hosts[host] = start(&self.node(host), &self.files[host]).ok();
+                self.hosts[host] = start(&self.node(host), &self.stores[host]).ok();
                 self.known_to_cluster |= self.deposits[host];
-                self.known_to_file[host] |= self.known_to_cluster;
+                self.known_to_store[host] |= self.known_to_cluster;
             }
             Start(_) => {}
             Stop(host) | Crash(host) => {
@@ -114,7 +130,7 @@ impl Bank {
         self.deposits[host] |= bit;
         self.known_to_cluster |= bit;
         for host in (0..2).filter(|host| self.hosts[*host].is_some()) {
-            self.known_to_file[host] |= bit;
+            self.known_to_store[host] |= bit;
         }
     }
 
@@ -122,37 +138,41 @@ impl Bank {
     async fn settle(&self) {
         self.network.members().all_up(3).await;
         sleep(WAIT).await;
-        for file in &self.files {
-            self.node(SENDER).journal::<u64>("barrier", file).unwrap().append(&0).await.unwrap();
+        for store in &self.stores {
+            self.node(SENDER).journal::<u64>("barrier", store).unwrap().append(&0).await.unwrap();
         }
     }
 
     async fn check(&self) {
         let steps = &self.steps;
+        let backends = self.backends;
         let Some(owner) = self.owner() else {
-            // Without a conflict, the file with the deposits never needs an operator.
+            // Without a conflict, the store with the deposits never needs an operator.
             let has_all = |host: usize| self.deposits[host] != 0 && self.deposits[1 - host] == 0;
             let was_started = |host: usize| {
                 self.hosts[host].is_some() || matches!(steps.last(), Some(Start(n)) if *n == host)
             };
-            assert!(!(0..2).any(|host| has_all(host) && was_started(host)), "no host: {steps:?}");
+            assert!(
+                !(0..2).any(|host| has_all(host) && was_started(host)),
+                "no host: {backends:?}, {steps:?}"
+            );
             return;
         };
-        let known = self.known_to_cluster | self.known_to_file[owner];
-        // A new network has turned back the clock, so the file may reject the first epoch.
+        let known = self.known_to_cluster | self.known_to_store[owner];
+        // A new network has turned back the clock, so the store may reject the first epoch.
         let balance = match self.add(0).await {
             None => self.add(0).await,
             balance => balance,
         };
-        assert_eq!(balance, Some(known), "{steps:?}");
+        assert_eq!(balance, Some(known), "{backends:?}, {steps:?}");
     }
 
-    /// Stops both hosts, and lets an operator choose a file.
+    /// Stops both hosts, and lets an operator choose a store.
     async fn choose(&mut self, host: usize) {
         self.run(&[Stop(0), Stop(1)]).await;
-        assert!(self.files[host].reclaim_kind("account").await.unwrap());
+        assert!(self.stores[host].reclaim_kind("account").await.unwrap());
         self.deposits[1 - host] = 0;
-        self.known_to_file[host] = self.deposits[host];
+        self.known_to_store[host] = self.deposits[host];
         self.known_to_cluster = self.deposits[host];
     }
 
@@ -182,7 +202,7 @@ fn start(node: &Node, store: &Store) -> Result<Entities, EntitiesError> {
     node.entities_with("account", 0_u64, add).shards(16).persist_in(store).only_host().start()
 }
 
-/// Guarantee: one-file-history.
+/// Guarantee: one-store-history.
 #[tokio::test(start_paused = true)]
 async fn no_order_of_starts_hides_a_known_deposit() {
     let variable = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
@@ -197,15 +217,18 @@ async fn no_order_of_starts_hides_a_known_deposit() {
             (9, _) => Restart,
             _ => RestartAnew,
         };
-        Bank::after(&Vec::from_iter((0..14).map(&mut step))).await;
+        let steps = Vec::from_iter((0..14).map(&mut step));
+        for backends in BACKENDS {
+            Bank::after(backends, &steps).await;
+        }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_files_with_deposits_are_refused_until_one_is_chosen() {
+async fn two_stores_with_deposits_are_refused_until_one_is_chosen() {
     let conflict = [Start(0), Deposit, RestartAnew, Start(1), Deposit, Start(0)];
-    for chosen in 0..2 {
-        let mut bank = Bank::after(&conflict).await;
+    for (backends, chosen) in BACKENDS.into_iter().flat_map(|both| [(both, 0), (both, 1)]) {
+        let mut bank = Bank::after(backends, &conflict).await;
         assert_eq!(bank.add(0).await, None);
         if chosen == 1 {
             bank.run(&[RestartAnew, Start(1), RestartAnew, Start(0)]).await;
@@ -219,37 +242,54 @@ async fn two_files_with_deposits_are_refused_until_one_is_chosen() {
 
 #[tokio::test(start_paused = true)]
 async fn second_host_without_deposits_gives_way() {
-    for end in [Start(1), Stop(1), Crash(1)] {
-        let bank = Bank::after(&[Start(0), Deposit, RestartAnew, Start(1), end, Start(0)]).await;
-        assert_eq!(bank.owner(), Some(0));
+    for backends in BACKENDS {
+        for end in [Start(1), Stop(1), Crash(1)] {
+            let steps = [Start(0), Deposit, RestartAnew, Start(1), end, Start(0)];
+            assert_eq!(Bank::after(backends, &steps).await.owner(), Some(0));
+        }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn file_that_was_started_while_the_host_was_down_stays_refused() {
-    let bank = Bank::after(&[Start(0), Deposit, Crash(0), Start(1), RestartAnew, Start(1)]).await;
-    assert!(bank.hosts[1].is_none());
+async fn store_that_was_started_while_the_host_was_down_stays_refused() {
+    for backends in BACKENDS {
+        let steps = [Start(0), Deposit, Crash(0), Start(1), RestartAnew, Start(1)];
+        assert!(Bank::after(backends, &steps).await.hosts[1].is_none());
+    }
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_files_of_other_nodes_refuse_a_new_file_until_it_is_reclaimed() {
-    let mut bank = Bank::after(&[Start(0), Deposit]).await;
-    bank.crash_all().await;
-    bank.network.delete_members_file(1).unwrap();
-    bank.run(&[Restart, Start(1)]).await;
-    assert_eq!(bank.add(0).await, None);
-    bank.choose(1).await;
+async fn members_files_of_other_nodes_refuse_a_new_store_until_it_is_reclaimed() {
+    for backends in BACKENDS {
+        let mut bank = Bank::after(backends, &[Start(0), Deposit]).await;
+        bank.crash_all().await;
+        bank.network.delete_members_file(1).unwrap();
+        bank.run(&[Restart, Start(1)]).await;
+        assert_eq!(bank.add(0).await, None);
+        bank.choose(1).await;
+        bank.run(&[Start(1), Deposit, Restart, Start(1)]).await;
+        assert_eq!(bank.owner(), Some(1));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn file_moves_to_a_database_while_the_cluster_runs() {
+    let mut bank = Bank::after([File, Database], &[Start(0), Deposit, Stop(0)]).await;
+    let database = SimulatedDatabase::new();
+    bank.stores[0].copy_to(&database.connect().store()).await.unwrap();
+    bank.stores[1] = database.connect().store();
+    bank.deposits.swap(0, 1);
     bank.run(&[Start(1), Deposit, Restart, Start(1)]).await;
     assert_eq!(bank.owner(), Some(1));
 }
 
 #[tokio::test(start_paused = true)]
 async fn restored_file_is_hosted_at_another_address() {
-    let mut bank = Bank::after(&[Start(0), Deposit]).await;
+    let mut bank = Bank::after([File, File], &[Start(0), Deposit]).await;
     let backup = bank.folder.path().join("backup");
-    bank.files[0].back_up(&backup).await.unwrap();
+    bank.stores[0].back_up(&backup).await.unwrap();
     bank.run(&[Crash(0)]).await;
-    bank.files[1] = Store::open(backup).unwrap();
+    bank.stores[1] = Store::open(backup).unwrap();
     bank.deposits.swap(0, 1);
     bank.run(&[Start(1), Deposit, Restart, Start(1)]).await;
     assert_eq!(bank.owner(), Some(1));
@@ -257,10 +297,10 @@ async fn restored_file_is_hosted_at_another_address() {
 
 #[tokio::test(start_paused = true)]
 async fn copy_of_a_file_is_refused_beside_the_original() {
-    let mut bank = Bank::after(&[Start(1), Deposit]).await;
+    let mut bank = Bank::after([File, File], &[Start(1), Deposit]).await;
     let backup = bank.folder.path().join("backup");
-    bank.files[1].back_up(&backup).await.unwrap();
-    bank.files[0] = Store::open(backup).unwrap();
+    bank.stores[1].back_up(&backup).await.unwrap();
+    bank.stores[0] = Store::open(backup).unwrap();
     bank.run(&[Deposit, Start(0), Deposit, Deposit, Stop(1)]).await;
     assert_eq!(bank.owner(), None);
     bank.run(&[Restart, Start(0), Start(1)]).await;

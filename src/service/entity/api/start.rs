@@ -211,7 +211,6 @@ impl KindOptions {
         let stopped = core.tasks.interrupted.child_token();
         kind.set_eligibility(eligibility);
         kind.host(&core, offer, has_file, Arc::clone(&runtime), stopped.clone().drop_guard());
-        spawn_data_lookup(&core, kind, stopped.clone());
         if runtime.dispatcher().is_some() {
             spawn_delivery(&core, kind, &runtime, stopped.clone());
         }
@@ -335,15 +334,6 @@ impl InboxOptions {
         runtime.registered.get_or_init(|| registration);
         Ok(())
     }
-}
-
-/// Spawns the task that finds out whether the host's store already has data of the kind.
-fn spawn_data_lookup(core: &Core, kind: &Arc<Kind>, stopped: CancellationToken) {
-    let Some(eligibility) = kind.eligibility() else { return };
-    let kind = Arc::clone(kind);
-    core.tasks.spawn(async move {
-        stopped.run_until_cancelled(eligibility.look_for_data(&kind)).await;
-    });
 }
 
 /// Spawns the task that delivers the kind's stored messages until `stopped` is cancelled.

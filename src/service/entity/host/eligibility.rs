@@ -9,32 +9,29 @@
 //!   records that, and all its hosts are refused until an operator
 //!   [reclaims](Store::reclaim_kind) the kind. The states in the store stay as they are.
 //!
-//! Between two files, their [claims](super::file_claims) decide which is superseded. Otherwise, a
-//! store that has held the kind is not superseded by a store that was empty when its host started.
-//! That host is probably a mistake, and must not stop the rightful host for good.
+//! Between two stores, their [claims](super::store_claims) decide which is superseded. A store that
+//! has held the kind waits for a store without a claim, such as that of an older node.
 //!
 //! A copy of a file has the ID of the original. The host of a file therefore waits while another
 //! process hosts the same ID. If that process turns out to be alive, the file is superseded.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tokio::sync::Notify;
-use tokio::time::sleep;
+use tokio::sync::{Notify, OnceCell};
 
-use super::file_claims::{Activity, Claimant, is_claimed};
 use super::kind::Kind;
+use super::store_claims::{Activity, Claimant, is_claimed};
 use crate::address::Address;
 use crate::diagnostic::Code;
 use crate::node::clock::now;
 use crate::node::cluster::Cluster;
 use crate::node::core::Core;
 use crate::service::entity::error::EntitiesError;
-use crate::service::entity::routing::routing_table::Established;
 use crate::sharding::View;
-use crate::store::Store;
+use crate::store::{Store, StoreError};
 
 /// Whether a node may host a kind in its store.
 pub(crate) struct Eligibility {
@@ -43,13 +40,12 @@ pub(crate) struct Eligibility {
     store: Store,
     is_only_host: bool,
     status: Mutex<Status>,
-    /// Whether the store had states or stored messages of the kind when this host started.
-    had_data: OnceLock<bool>,
-    /// `None` for a database.
-    claimant: Option<Claimant>,
+    claimant: Claimant,
+    /// Lets concurrent callers share the first read of a database.
+    first_read: OnceCell<()>,
     twin: Mutex<Twin>,
-    /// Notified when the status of a database becomes [`Status::Unrecorded`].
-    unrecorded: Notify,
+    /// Notified when a database has to be read or written.
+    needs_database: Notify,
     has_warned: AtomicBool,
 }
 
@@ -61,6 +57,8 @@ enum Status {
     Current,
     /// This host has met another store, which its own store may not have recorded.
     Unrecorded,
+    /// This host has met another store, and its own database belongs to another system.
+    Foreign,
     Superseded,
 }
 
@@ -74,7 +72,7 @@ enum Twin {
 }
 
 impl Eligibility {
-    /// Returns `None` if the store does not outlive the process. Blocks briefly.
+    /// Returns `None` if the store does not outlive the process.
     pub(crate) fn new(
         kind: &Kind,
         node: &Address,
@@ -88,10 +86,10 @@ impl Eligibility {
             store: store.clone(),
             is_only_host,
             status: Mutex::new(Status::Unknown),
-            had_data: OnceLock::new(),
-            claimant: store.is_file().then(|| Claimant::new(&kind.name, store, is_only_host)),
+            claimant: Claimant::new(&kind.name, store, is_only_host),
+            first_read: OnceCell::new(),
             twin: Mutex::new(Twin::None),
-            unrecorded: Notify::new(),
+            needs_database: Notify::new(),
             has_warned: AtomicBool::new(false),
         })
     }
@@ -103,7 +101,11 @@ impl Eligibility {
         if let Ok(is_superseded) = self.store.is_superseded_now(&kind.name) {
             self.learn(is_superseded);
         }
-        if let Some(claimant) = self.claimant.as_ref().filter(|_| self.is_superseded()) {
+        let claimant = &self.claimant;
+        if self.store.is_file() || self.is_superseded() {
+            claimant.read_now();
+        }
+        if self.is_superseded() {
             claimant.record_meetings(kind);
             claimant.publish(core, kind, &View::default(), Activity::Stopped);
         }
@@ -114,7 +116,7 @@ impl Eligibility {
             None => {}
         }
         // A database records the meeting in the background, which needs a started host.
-        if let Some(claimant) = &self.claimant {
+        if self.store.is_file() {
             self.notice_other_store(kind, &View::default());
             // A program that exits on the error could not tell the other file's host of its data.
             if self.is_superseded() && !claimant.has_data() || self.has_lost(kind) {
@@ -125,42 +127,51 @@ impl Eligibility {
         Ok(())
     }
 
-    /// Finds out whether the store has data of the kind. Waits until the store answers.
-    pub(crate) async fn look_for_data(&self, kind: &Kind) {
-        loop {
-            match self.store.has_data(&kind.name).await {
-                Ok(has_data) => {
-                    self.had_data.get_or_init(|| has_data);
-                    return;
-                }
-                Err(error) => tracing::debug!(kind = %kind.name, %error, "failed to look for data"),
+    /// Reads what the rules need to know from a database, unless that is known already.
+    pub(super) async fn read_database(&self, kind: &Kind) -> Result<(), StoreError> {
+        let read = || async {
+            if self.status() == Status::Unknown {
+                self.learn(self.store.is_superseded(&kind.name).await?);
             }
-            sleep(RETRY_INTERVAL).await;
-        }
+            self.claimant.read().await
+        };
+        self.first_read.get_or_try_init(read).await?;
+        self.claimant.read_meetings(kind).await
     }
 
-    /// Returns whether the store is known to have had data of the kind when this host started.
-    pub(crate) fn had_data(&self) -> bool {
-        self.had_data.get() == Some(&true)
+    /// Records in a database that it is superseded, and by which stores.
+    pub(super) async fn supersede_database(&self, kind: &Kind) -> Result<(), StoreError> {
+        self.claimant.record_meetings(kind);
+        self.store.supersede(&kind.name).await?;
+        *self.status.lock() = Status::Superseded;
+        Ok(())
     }
 
-    /// Returns the file, unless the store is a database.
-    pub(super) fn claimant(&self) -> Option<&Claimant> {
-        self.claimant.as_ref()
+    /// Leaves the database of another system without a record. This host stays refused.
+    pub(super) fn forgo_record(&self) {
+        *self.status.lock() = Status::Foreign;
+    }
+
+    pub(super) fn claimant(&self) -> &Claimant {
+        &self.claimant
+    }
+
+    /// Returns whether this host has met another store, which its own store has yet to record.
+    pub(super) fn is_unrecorded(&self) -> bool {
+        self.status() == Status::Unrecorded
     }
 
     pub(super) fn is_superseded(&self) -> bool {
-        matches!(self.status(), Status::Unrecorded | Status::Superseded)
+        matches!(self.status(), Status::Unrecorded | Status::Foreign | Status::Superseded)
     }
 
-    /// Returns whether the store is known not to be superseded. Repeats the read of
-    /// [`check`](Self::check) if that has failed.
-    pub(super) async fn confirm(&self, kind: &str) -> bool {
-        if self.status() == Status::Unknown {
-            if let Ok(is_superseded) = self.store.is_superseded(kind).await {
-                self.learn(is_superseded);
-            }
+    /// Returns whether a database has been read, and no store that the cluster knows supersedes it.
+    pub(super) async fn confirm(&self, core: &Arc<Core>, kind: &Kind) -> bool {
+        kind.router.states.wait_for_sync(core).await;
+        if self.read_database(kind).await.is_err() {
+            return false;
         }
+        self.notice_other_store(kind, &View::default());
         self.status() == Status::Current
     }
 
@@ -174,32 +185,47 @@ impl Eligibility {
     }
 
     /// Returns whether the node may host the kind. Logs the first refusal.
-    pub(crate) fn may_host(&self, kind: &str) -> bool {
-        let Some(error) = self.refusal(kind) else { return true };
+    pub(crate) fn may_host(&self, kind: &Kind) -> bool {
+        let Some(error) = self.refusal(&kind.name) else { return true };
         if !self.has_warned.swap(true, Ordering::Relaxed) {
-            tracing::error!(code = %Code::EntityHostMismatch, kind, %error, "not hosting entities");
+            let code = Code::EntityHostMismatch;
+            let stores = self.describe_stores(kind);
+            tracing::error!(%code, kind = &*kind.name, %error, stores, "not hosting entities");
         }
         false
     }
 
-    /// Supersedes the store if the kind runs in another store, or has data in another file.
+    /// Names this store and the stores that supersede it, if it is superseded.
+    pub(crate) fn describe_stores(&self, kind: &Kind) -> Option<String> {
+        self.is_superseded().then(|| self.claimant.describe(kind))?
+    }
+
+    /// Supersedes the store if the kind runs in another store, or has data in another store.
     ///
     /// Locks the routes, so the caller must not have locked the kind's hosting state.
     pub(crate) fn notice_other_store(&self, kind: &Kind, view: &View) {
+        let claimant = &self.claimant;
+        if !claimant.is_read() {
+            return;
+        }
         let has_live_twin = self.look_for_twin(kind);
         let must_stop = || {
             has_live_twin
-                || self.claimant().is_some_and(|claimant| claimant.must_stop(kind, view))
-                || self.has_lost(kind) && !self.has_precedence(kind)
+                || claimant.must_stop(kind, view)
+                || !claimant.has_run() && self.has_lost(kind)
         };
         if !self.is_superseded() && must_stop() {
             *self.status.lock() = Status::Unrecorded;
-            self.unrecorded.notify_one();
         }
-        let Some(claimant) = self.claimant().filter(|_| self.is_superseded()) else { return };
-        claimant.record_meetings(kind);
-        if self.status() == Status::Unrecorded && self.store.try_supersede(&kind.name) {
-            *self.status.lock() = Status::Superseded;
+        if self.store.is_file() && self.is_unrecorded() {
+            claimant.record_meetings(kind);
+            if self.store.try_supersede(&kind.name) {
+                *self.status.lock() = Status::Superseded;
+            }
+        } else if self.status() == Status::Superseded {
+            claimant.record_meetings(kind);
+        } else if self.is_unrecorded() || claimant.unread_meeting(kind).is_some() {
+            self.needs_database.notify_one();
         }
     }
 
@@ -208,9 +234,9 @@ impl Eligibility {
         *self.twin.lock() != Twin::None
     }
 
-    /// Waits until this host has met another store, which its database has to record.
-    pub(super) async fn when_unrecorded(&self) {
-        self.unrecorded.notified().await;
+    /// Waits until the database has to be read or written.
+    pub(super) async fn when_database_is_needed(&self) {
+        self.needs_database.notified().await;
     }
 
     /// Returns whether a twin has been reachable for so long that it must have another file.
@@ -233,20 +259,13 @@ impl Eligibility {
     /// Returns whether the kind runs in another store, unless claims decide between the stores.
     fn has_lost(&self, kind: &Kind) -> bool {
         let id = self.store.id();
-        // After two clusters have merged, the host of any other file is about to withdraw.
-        let is_selected = self.store.is_file() && kind.router.store_in_use() == Some(id);
+        // After two clusters have merged, the hosts of any other store are about to withdraw.
+        let is_selected = kind.router.store_in_use() == Some(id);
         if is_selected || !kind.router.routes.read().runs_only_in_other_store(&self.node, id) {
             return false;
         }
         let running = kind.router.routes.read().offer();
-        !(self.store.is_file() && running.is_some_and(|offer| is_claimed(kind, offer.store)))
-    }
-
-    /// Returns whether this store may have held the kind before the store in which the kind runs.
-    fn has_precedence(&self, kind: &Kind) -> bool {
-        let may_have_data = self.had_data.get().copied().unwrap_or(!self.store.is_file());
-        (may_have_data || self.claimant().is_some_and(Claimant::has_run))
-            && kind.property().is_none_or(|Established(store)| store == self.store.id())
+        !running.is_some_and(|offer| is_claimed(kind, offer.store))
     }
 
     fn lacks_declaration(&self) -> bool {
@@ -267,8 +286,6 @@ impl Eligibility {
         }
     }
 }
-
-const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How much longer than expected the detection of a twin's crash may take.
 const TWIN_MARGIN: Duration = Duration::from_secs(10);

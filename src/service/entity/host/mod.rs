@@ -9,7 +9,6 @@ pub(super) mod diagnostics;
 pub(super) mod edit_inbox;
 pub(super) mod edits;
 pub(super) mod eligibility;
-mod file_claims;
 pub(super) mod handoff;
 pub(super) mod hints;
 pub(super) mod id_types;
@@ -26,6 +25,7 @@ pub(super) mod schedules;
 pub(super) mod service;
 pub(super) mod standby;
 pub(super) mod states;
+mod store_claims;
 pub(super) mod stored;
 #[cfg(feature = "testkit")]
 pub(super) mod timetable;

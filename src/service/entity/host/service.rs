@@ -12,9 +12,9 @@ use tokio::time::{Interval, sleep, timeout_at};
 
 use super::confirmation::is_member;
 use super::diagnostics::unresponsive_hosts;
-use super::file_claims;
 use super::handoff::wait_for_handoffs;
 use super::kind::Kind;
+use super::store_claims;
 use super::watches;
 use crate::address::{Address, UniqueAddress};
 use crate::codec::{Bincode, RemoteMessage};
@@ -117,7 +117,7 @@ pub(crate) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Accep
             }
         }
     });
-    file_claims::remember(core, cluster, &states);
+    store_claims::remember(core, cluster, &states);
     if let Some(server) = core.slots.get::<Server>() {
         server.publish(PREFIX, gateway::summarize);
     }

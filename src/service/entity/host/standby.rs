@@ -23,6 +23,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+use super::eligibility::Eligibility;
 use super::kind::{Kind, LeaseStatus};
 use super::service::StoreCheck;
 use crate::diagnostic::{Code, Diagnostic, Subject};
@@ -62,7 +63,7 @@ impl Monitor {
         core.tasks.spawn(async move {
             let mut held = None;
             let checks = async {
-                tokio::join!(self.renew_lease(&mut held), self.check_store(), self.record_loss())
+                tokio::join!(self.renew_lease(&mut held), self.check_store(), self.keep_records())
             };
             stopped.run_until_cancelled(checks).await;
             self.core
@@ -125,21 +126,33 @@ impl Monitor {
         }
     }
 
-    /// Marks the database as superseded once this host has found the kind in another store.
-    async fn record_loss(&self) {
+    /// Reads the database's records, and marks the database as superseded once this host has found
+    /// the kind in another store.
+    async fn keep_records(&self) {
         let Some(eligibility) = self.kind.eligibility() else { return };
-        eligibility.when_unrecorded().await;
-        // Boxed, so that other hosts do not pay for the size of this future.
-        while Box::pin(self.try_record_loss()).await.is_none() {
-            sleep_until(self.core.tasks.next_tick(CHECK_INTERVAL)).await;
+        loop {
+            // Boxed, so that a host does not pay for the size of this future while it waits.
+            while Box::pin(self.try_keep_records(&eligibility)).await.is_none() {
+                sleep_until(self.core.tasks.next_tick(CHECK_INTERVAL)).await;
+            }
+            eligibility.when_database_is_needed().await;
         }
+    }
+
+    /// Returns `None` if the attempt must be repeated.
+    async fn try_keep_records(&self, eligibility: &Eligibility) -> Option<()> {
+        if let Err(error) = eligibility.read_database(&self.kind).await {
+            tracing::debug!(kind = %self.kind.name, %error, "failed to read the records of a kind");
+            return None;
+        }
+        if eligibility.is_unrecorded() { self.try_record_loss(eligibility).await } else { Some(()) }
     }
 
     /// Returns `None` if the attempt must be repeated.
     ///
     /// The record needs both leases, because a node with a wrong URL must not stop another cluster
     /// or another system that uses the database rightfully.
-    async fn try_record_loss(&self) -> Option<()> {
+    async fn try_record_loss(&self, eligibility: &Eligibility) -> Option<()> {
         let store = self.runtime.store()?.store();
         let holder_name = self.holder_name(self.cluster.state().cluster()?);
         let holder = Holder::shared(&self.lease, &self.lease_name(), &holder_name);
@@ -148,7 +161,12 @@ impl Monitor {
             return None;
         }
         let is_owner = self.take_ownership().await?;
-        let result = if is_owner { store.supersede(&self.kind.name).await } else { Ok(()) };
+        let result = if is_owner {
+            eligibility.supersede_database(&self.kind).await
+        } else {
+            eligibility.forgo_record();
+            Ok(())
+        };
         // If the release fails, the lease expires.
         drop(holder.release().await);
         let message = "the store cannot record that a kind runs in another store";
@@ -178,8 +196,9 @@ impl Monitor {
         request: TopUp,
         is_owner: &mut bool,
     ) -> Option<LeaseStatus> {
-        if let Some(eligibility) = self.kind.eligibility() {
-            eligibility.confirm(&self.kind.name).await.then_some(())?;
+        let is_first = self.kind.lease_status() != LeaseStatus::Held;
+        if let Some(eligibility) = self.kind.eligibility().filter(|_| is_first) {
+            Box::pin(eligibility.confirm(&self.core, &self.kind)).await.then_some(())?;
         }
         if self.kind.lease_status() == LeaseStatus::OtherSystem && !self.take_ownership().await? {
             return Some(LeaseStatus::OtherSystem);

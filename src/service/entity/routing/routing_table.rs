@@ -42,10 +42,6 @@ pub(crate) struct FormerHighestEpoch(pub(crate) u64);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Database(pub(crate) u128);
 
-/// The id of the store that holds the states of a kind, if it had data when its host started.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Established(pub(crate) u128);
-
 /// The file store that holds the states of a kind.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FileStore {
@@ -495,11 +491,6 @@ impl KindProperty for FileStore {
 impl KindProperty for Database {
     const KEY: &'static str = "database";
     const NAME: &'static str = "bincode:tellwire.v1.HostDatabase";
-}
-
-impl KindProperty for Established {
-    const KEY: &'static str = "established";
-    const NAME: &'static str = "bincode:tellwire.v1.EstablishedStore";
 }
 
 impl KindProperty for FormerHighestEpoch {

@@ -58,7 +58,7 @@ pub(crate) struct Kind {
     store_checks: Arc<Semaphore>,
     /// Notified when a query has found its index incomplete.
     pub(crate) index_wanted: tokio::sync::Notify,
-    /// The checks of this node's file, while it hosts the kind in a file.
+    /// The checks of this node's store, while it hosts the kind in a file or a database.
     eligibility: Mutex<Option<Arc<Eligibility>>>,
     pub(crate) hosting: Mutex<Hosting>,
 }

@@ -8,10 +8,10 @@ use super::{Hosting, Kind, OrphanEntries};
 use crate::address::UniqueAddress;
 use crate::node::clock::now;
 use crate::node::core::Core;
-use crate::service::entity::host::file_claims::CLAIM_PREFIX;
+use crate::service::entity::host::store_claims::CLAIM_PREFIX;
 use crate::service::entity::routing::members::Members;
 use crate::service::entity::routing::routing_table::{
-    Database, Established, FileStore, FormerHighestEpoch, HostStatus, KindProperty,
+    Database, FileStore, FormerHighestEpoch, HostStatus, KindProperty,
 };
 use crate::service::state::pdu::{Content, Entry};
 use crate::sharding::pdu::Shards;
@@ -38,9 +38,9 @@ impl Kind {
         let view = self.view(&local, members);
         let successors: Vec<_> =
             self.router.routes.read().successors(local.address()).cloned().collect();
-        let replaceable_file = self.eligibility().and_then(|eligibility| {
+        let replaceable_store = self.eligibility().and_then(|eligibility| {
             eligibility.notice_other_store(self, &members.view);
-            eligibility.claimant()?.replaceable_file(self, &members.view)
+            eligibility.claimant().replaceable_store(self, &members.view)
         });
         let mut hosting = self.hosting.lock();
         if hosting.local != local {
@@ -48,7 +48,7 @@ impl Kind {
         }
         hosting.observe_entry(own);
         if view.members.contains_key(&local) {
-            self.select_store(core, &mut hosting, replaceable_file);
+            self.select_store(core, &mut hosting, replaceable_store);
         } else if let Some(hosted) = &hosting.hosted {
             let has_shards = !hosting.machine.stays().is_empty() && !hosting.is_closed;
             let states = if has_shards { hosted.runtime.volatile_state_count() } else { 0 };
@@ -168,7 +168,7 @@ impl Kind {
                     && (self.router.routes.read().duty(node) != Duty::None
                         || HostStatus::read(&entry).is_some_and(is_current))
             };
-            let keys = [FileStore::KEY, Database::KEY, Established::KEY, FormerHighestEpoch::KEY];
+            let keys = [FileStore::KEY, Database::KEY, FormerHighestEpoch::KEY];
             if keys.contains(&&*entry.key)
                 || entry.key.starts_with(CLAIM_PREFIX)
                 || matches!(entry.content, Content::Removed { .. })

@@ -13,8 +13,9 @@ use crate::diagnostic::Code;
 use crate::node::core::Core;
 use crate::service::entity::host::diagnostics::{FILE_REPLACED, FILE_UNUSED};
 use crate::service::entity::host::eligibility::Eligibility;
-use crate::service::entity::host::file_claims::Activity;
-use crate::service::entity::routing::routing_table::{Database, Established, FileStore};
+use crate::service::entity::host::store_claims::Activity;
+use crate::service::entity::routing::routing_table::{Database, FileStore, KindProperty};
+use crate::service::state::pdu::Content;
 use crate::sharding::View;
 
 impl Kind {
@@ -27,13 +28,19 @@ impl Kind {
         self.eligibility.lock().clone()
     }
 
+    /// Returns the ID of the store that a host has announced.
+    pub(crate) fn selected_store(&self) -> Option<u128> {
+        let file = self.property::<FileStore>().map(|file| file.store);
+        file.or_else(|| Some(self.property::<Database>()?.0))
+    }
+
     /// Offers this node as a host, unless the states are in a store that this node lacks. The
-    /// local file takes the place of `replaceable_file`.
+    /// local store takes the place of `replaceable_store`.
     pub(super) fn select_store(
         self: &Arc<Self>,
         core: &Arc<Core>,
         hosting: &mut Hosting,
-        replaceable_file: Option<u128>,
+        replaceable_store: Option<u128>,
     ) {
         let Some(hosted) = &hosting.hosted else { return };
         if hosted.has_file && !self.is_synchronized(core, hosting) {
@@ -42,41 +49,51 @@ impl Kind {
         let local_store = hosted.offer.store;
         let has_shards = !hosting.machine.stays().is_empty();
         let eligibility = self.eligibility();
-        if eligibility.as_ref().is_some_and(|host| !host.may_host(&self.name) || host.has_twin()) {
+        if eligibility.as_ref().is_some_and(|host| !host.may_host(self) || host.has_twin()) {
             hosting.machine.withdraw();
             return self.act_on(core, hosting, |host, _, steps| host.release(steps));
         }
-        let claimant = eligibility.as_deref().and_then(Eligibility::claimant);
-        if let Some(claimant) = claimant.filter(|_| has_shards) {
-            claimant.notice_shards();
+        if let Some(eligibility) = eligibility.filter(|_| has_shards) {
+            eligibility.claimant().notice_shards();
         }
         self.has_used_file.fetch_or(has_shards && hosted.has_file, Ordering::Relaxed);
-        let file = self.property::<FileStore>();
-        let had_file = file.as_ref().is_some_and(|file| file.node == *core.address());
-        let selected = file.map(|file| file.store).or_else(|| Some(self.property::<Database>()?.0));
-        let is_in_use = has_shards && selected.is_none_or(|store| store == local_store);
-        let is_established = is_in_use && eligibility.is_some_and(|host| host.had_data());
-        if is_established && self.property() != Some(Established(local_store)) {
-            self.announce(core, &Established(local_store));
-        }
-        let local_file = || FileStore { store: local_store, node: core.address().clone() };
+        let had_file = self.property().is_some_and(|file: FileStore| file.node == *core.address());
+        let selected = self.selected_store();
         match selected {
-            Some(_) if selected == replaceable_file => self.announce(core, &local_file()),
+            Some(_) if selected == replaceable_store => self.announce_store(core, hosted),
             Some(store) if store != local_store && (hosted.has_file || !has_shards) => {
                 hosting.machine.withdraw();
                 self.warn_of_unused_file(hosting, had_file);
             }
-            None if has_shards && hosted.has_file => self.announce(core, &local_file()),
-            None if has_shards && local_store != 0 => self.announce(core, &Database(local_store)),
+            None if has_shards && local_store != 0 => self.announce_store(core, hosted),
             _ if !hosted.is_leaving => hosted.offer_to(&mut hosting.machine),
             _ => {}
         }
     }
 
-    /// Publishes the claim of the local file, if any.
+    /// Selects the local store, in the place of any other store.
+    fn announce_store(&self, core: &Arc<Core>, hosted: &Hosted) {
+        let store = hosted.offer.store;
+        if hosted.has_file {
+            self.announce(core, &FileStore { store, node: core.address().clone() });
+            self.retract::<Database>(core);
+        } else {
+            self.announce(core, &Database(store));
+            self.retract::<FileStore>(core);
+        }
+    }
+
+    fn retract<F: KindProperty>(&self, core: &Arc<Core>) {
+        if self.property::<F>().is_some() {
+            let router = &self.router;
+            // The write fails only while the node stops.
+            drop(router.states.write(core, &router.state, F::KEY, Content::TOMBSTONE, None));
+        }
+    }
+
+    /// Publishes the claim of the local store, if any.
     pub(super) fn publish_claim(&self, core: &Arc<Core>, hosting: &Hosting, view: &View) {
         let Some(eligibility) = self.eligibility() else { return };
-        let Some(claimant) = eligibility.claimant() else { return };
         let uid = hosting.local.uid().get();
         let is_refused = eligibility.is_superseded() && hosting.machine.stays().is_empty();
         let activity = match &hosting.hosted {
@@ -86,16 +103,16 @@ impl Kind {
         };
         // In this order, the claim of a refused host includes the host's last commit.
         self.notice_commits(hosting.hosted.as_ref());
-        claimant.publish(core, self, view, activity);
+        eligibility.claimant().publish(core, self, view, activity);
     }
 
-    /// Records that the local file has data, if an entity has begun a commit.
+    /// Records that the local store has data, if an entity has begun a commit.
     pub(super) fn notice_commits(&self, hosted: Option<&Hosted>) {
         let has_committed =
             |hosted: &Hosted| hosted.runtime.store().is_some_and(|store| store.has_begun_commit());
         let eligibility = self.eligibility().filter(|_| hosted.is_some_and(has_committed));
-        if let Some(claimant) = eligibility.as_deref().and_then(Eligibility::claimant) {
-            claimant.notice_commit();
+        if let Some(eligibility) = eligibility {
+            eligibility.claimant().notice_commit();
         }
     }
 
