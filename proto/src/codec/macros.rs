@@ -71,7 +71,7 @@ use super::CodecEntry;
 /// | `evolve` | Lets the type change in place: builds match fields and variants by name, and do not compare schema hashes. |
 /// | `ignore("coupon", "lines.discount")` | Discards these fields, which the type no longer has. Implies `evolve`. |
 /// | `earlier = "…"` | Gives the [format](crate::codec::stored_format) of values that were stored without a layout. A schema hash in it also declares that the parts which cannot be traced are unchanged since that hash. |
-/// | `by_position` | Accepts a bincode type with an incomplete layout, or a stored Postcard type without a schema hash. A change of such a type can be misread. |
+/// | `by_position` | Accepts a bincode type with an incomplete layout, or a stored Postcard type without a schema hash. Nodes do not compare the layouts of such a Postcard type. A change of either type can be misread. |
 /// | `until understood "shop.v1.AddItem" => AddItemV1` | Sends the given older version to each peer that is not known to accept this version. |
 ///
 /// # Unknown fields in JSON, MessagePack and CBOR
@@ -83,8 +83,7 @@ use super::CodecEntry;
 /// |---|---|
 /// | An entity's state or row | An unknown field |
 /// | A fold's snapshot, which is then rebuilt | An unknown or a missing field |
-/// | Another stored value, or a shared value | A renamed field |
-/// | A message or reply, if either build declares `evolve` | A renamed field |
+/// | A message, a reply, a shared value, or another stored value | A renamed field |
 ///
 /// A field is *unknown* if it is not null, `ignore` does not list it, and neither another type of
 /// value nor its absence affects decoding. A field is *missing* if the value lacks it under all of
@@ -99,8 +98,15 @@ use super::CodecEntry;
 ///
 /// The check has these limits:
 ///
-/// - A field that a struct only reads or only writes, such as one with `skip_serializing`, can hide
-///   the rename of a field with that name in another struct that writes the same names.
+/// - Outside of states, rows and snapshots, a rename to a field whose default is not written, as
+///   with `skip_serializing_if = "Option::is_none"`, goes unnoticed, because a peer that adds one
+///   field and omits an empty one sends the same bytes. Give the renamed field
+///   `#[serde(alias = "old_name")]`, or it gets its default.
+/// - A rename within the value of a field with `skip_serializing` needs an alias for that reason
+///   too.
+/// - Of the fields that are neither written back nor aliases, the check probes up to 128, as far as
+///   its work limit allows, and samples the rest. In a larger value, it can miss a rename where two
+///   structs differ only in `skip_serializing` or `skip_deserializing` fields.
 /// - An unknown field counts as renamed if more than 32 other records are written with a field of
 ///   that name which they lacked, even if that field is computed or has an alias.
 /// - A value that the type reads but cannot write, such as a variant with `skip_serializing`, is

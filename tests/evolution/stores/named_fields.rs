@@ -439,7 +439,7 @@ struct Deposit {
     cents: f64,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 struct Withdrawal {
     #[serde(default)]
     cents: f64,
@@ -494,6 +494,114 @@ fn renamed_field_is_found_wherever_a_similar_type_has_an_alias() {
     assert_refused::<Vec<Posting>>("`sum`", &json!(list));
 
     assert_refused::<(Deposit, Deposit, Deposit, Withdrawal)>("`sum`", &json!(vec![old; 4]));
+}
+
+/// Writes the same names as a `Withdrawal`, but still reads the old field.
+#[derive(Serialize, Deserialize)]
+struct Legacy {
+    #[serde(default, rename = "sum", skip_serializing)]
+    _sum: f64,
+    #[serde(default)]
+    cents: f64,
+}
+
+/// Writes the same names as a `Withdrawal`, but reads no field.
+#[derive(Serialize, Deserialize)]
+struct Computed {
+    #[serde(skip_deserializing)]
+    cents: f64,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "version")]
+enum Versioned<T> {
+    #[serde(rename = "1")]
+    Similar(T),
+    #[serde(rename = "2")]
+    Withdrawal(Withdrawal),
+}
+
+#[test]
+fn field_that_another_struct_only_reads_hides_no_renamed_field() {
+    assert_rename_is_found_behind::<Legacy>();
+}
+
+#[test]
+fn field_that_another_struct_only_writes_hides_no_renamed_field() {
+    assert_rename_is_found_behind::<Computed>();
+}
+
+fn assert_rename_is_found_behind<T: Serialize + DeserializeOwned + Send + 'static>() {
+    let old = json!({ "sum": 5 });
+    for count in [3, 300] {
+        let pair = |last: &Value| json!([vec![&old; count], last]);
+        let check = |last| check::<(Vec<T>, Withdrawal)>(Usage::Stored, &[], &pair(last));
+        assert!(check(&old).unwrap_err().contains("`cents`"));
+        assert_eq!(check(&json!({ "cents": 5 })), Ok(()));
+
+        let mut list = vec![json!({ "version": "1", "sum": 5 }); count];
+        list.push(json!({ "version": "2", "sum": 5 }));
+        assert_refused::<Vec<Versioned<T>>>("`sum`", &json!(list));
+    }
+}
+
+#[test]
+fn field_that_another_struct_only_reads_hides_no_unknown_or_moved_field() {
+    #[derive(Serialize, Deserialize)]
+    struct Total {
+        sum: Option<f64>,
+    }
+
+    let both = json!({ "sum": 5, "cents": 0.5 });
+    let error =
+        check::<(Vec<Legacy>, Withdrawal)>(Usage::State, &[], &json!([vec![&both; 3], both]));
+    assert!(error.unwrap_err().contains("`sum`"));
+
+    let moved = json!([vec![&both; 3], both, {}]);
+    assert!(check::<(Vec<Legacy>, Withdrawal, Total)>(Usage::Stored, &[], &moved).is_err());
+}
+
+#[test]
+fn field_that_another_struct_only_writes_hides_no_missing_field_of_a_snapshot() {
+    let check = |last: Value| {
+        check::<(Vec<Computed>, Withdrawal)>(Usage::Snapshot, &[], &json!([[{}, {}, {}], last]))
+    };
+    assert!(check(json!({})).is_err());
+    assert_eq!(check(json!({ "cents": 0.5 })), Ok(()));
+}
+
+#[test]
+fn field_that_another_variant_only_writes_hides_no_rename_in_its_content() {
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    enum Line {
+        Total {
+            #[serde(skip_deserializing)]
+            amount: Withdrawal,
+        },
+        Payment {
+            amount: Withdrawal,
+        },
+    }
+
+    let line = |tag, name: &str| json!({ "type": tag, "amount": { name: 5 } });
+    let lines = |name| json!([line("Total", "sum"), line("Payment", name)]);
+    assert_accepted::<Vec<Line>>(&[], &lines("cents"));
+    assert_refused::<Vec<Line>>("`amount.sum`", &lines("sum"));
+}
+
+/// The same bytes could come from a build in which `note` had the name `coupon`.
+#[test]
+fn peer_may_add_a_field_while_it_omits_an_empty_one() {
+    #[derive(Serialize, Deserialize)]
+    struct Order {
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        note: Option<String>,
+    }
+
+    let order = json!({ "coupon": "spring" });
+    assert_eq!(check::<Order>(Usage::Stored, &[], &order), Ok(()));
+    assert!(check::<Order>(Usage::State, &[], &order).is_err());
 }
 
 #[test]

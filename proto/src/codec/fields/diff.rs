@@ -35,6 +35,9 @@ pub(super) struct Record<'a> {
     pub(super) names: u64,
     /// A hash of the dropped and the added names.
     pub(super) differences: u64,
+    /// A hash of what usually selects the record's type: the fields, the indexes in tuples and the
+    /// tags that lead to the record, and its own tag.
+    pub(super) position: u64,
     /// Whether the output has a corresponding record, and neither record is too large for a struct.
     may_be_struct: bool,
 }
@@ -52,6 +55,8 @@ pub(super) struct Place<'a> {
     pub(super) may_be_field: bool,
     /// A hash of the names of the entry and of its ancestors.
     pub(super) path: u64,
+    /// The [position](Record::position) of the entry's value.
+    pub(super) position: u64,
     /// A hash of the record's first written value, if that value may be the tag of an enum.
     pub(super) tag: u64,
 }
@@ -94,7 +99,7 @@ pub(super) fn compare<'a>(
     let budget = scan_budget(read.bytes.len() + written.map_or(0, |written| written.bytes.len()));
     let has_output = written.is_some();
     let mut walk = Walk { visitor, aliases, pairing, has_output, ancestors: Vec::new(), budget };
-    walk.value(read, written, 0)
+    walk.value(read, written, Level { depth: 0, position: 0 })
 }
 
 /// Returns how many bytes a walk over documents of this total length may scan.
@@ -106,10 +111,16 @@ pub(super) fn scan_budget(length: usize) -> usize {
 pub(super) fn is_identifier(value: Value<'_>) -> bool {
     let is_allowed = |byte: &u8| byte.is_ascii_alphanumeric() || b"_-.:$ ".contains(byte);
     let text = value.content();
-    value.kind() == Kind::Text
-        && text.len() <= MAX_IDENTIFIER_BYTES
+    may_be_tag(value)
         && text.first().is_some_and(|first| !first.is_ascii_digit())
         && text.iter().all(is_allowed)
+}
+
+/// Returns whether a value is a short text, and not an ID or a time.
+fn may_be_tag(value: Value<'_>) -> bool {
+    let text = value.content();
+    value.kind() == Kind::Text
+        && text.len() <= MAX_IDENTIFIER_BYTES
         && text.iter().filter(|byte| byte.is_ascii_digit()).count() <= MAX_IDENTIFIER_DIGITS
 }
 
@@ -127,27 +138,36 @@ struct Walk<'v, 'a> {
     budget: usize,
 }
 
+/// Where a value is.
+#[derive(Clone, Copy)]
+struct Level {
+    depth: usize,
+    /// See [`Record::position`].
+    position: u64,
+}
+
 impl<'a> Walk<'_, 'a> {
     fn value(
         &mut self,
         read: Value<'a>,
         written: Option<Value<'a>>,
-        depth: usize,
+        level: Level,
     ) -> Result<(), Stop> {
         if let Some(written) = written.filter(|written| may_replace_variant(read, *written)) {
             return self.visitor.changed(read, written, &self.ancestors);
         }
         let written_bytes = written.map_or(&[][..], |written| written.bytes);
         // No type reads beyond `MAX_DEPTH`, so a deeper value is inside an unknown field.
-        if !read.is_container() || read.bytes == written_bytes || depth > MAX_DEPTH {
+        if !read.is_container() || read.bytes == written_bytes || level.depth > MAX_DEPTH {
             return Ok(());
         }
         let remaining = self.budget.checked_sub(read.bytes.len() + written_bytes.len());
         self.budget = remaining.ok_or(Stop::Exhausted)?;
+        let level = Level { depth: level.depth + 1, ..level };
         if read.kind() == Kind::List {
-            self.list(read, written, depth + 1)
+            self.list(read, written, level)
         } else {
-            self.map(read, written, depth + 1)
+            self.map(read, written, level)
         }
     }
 
@@ -155,14 +175,16 @@ impl<'a> Walk<'_, 'a> {
         &mut self,
         read: Value<'a>,
         written: Option<Value<'a>>,
-        depth: usize,
+        level: Level,
     ) -> Result<(), Stop> {
         let elements = || written.into_iter().flat_map(Value::elements);
         // A written set is shorter if a catch-all variant has replaced several unknown variants.
         let first_text = elements().next().filter(|element| element.kind() == Kind::Text);
         let mut partner_of = self.partners(read.elements(), elements)?;
-        for element in read.elements() {
-            self.value(element, partner_of(element).or(first_text), depth)?;
+        let may_be_tuple = read.elements().nth(MAX_TUPLE).is_none();
+        for (index, element) in read.elements().enumerate() {
+            let position = hash((level.position, may_be_tuple.then_some(index)));
+            self.value(element, partner_of(element).or(first_text), Level { position, ..level })?;
         }
         Ok(())
     }
@@ -171,13 +193,13 @@ impl<'a> Walk<'_, 'a> {
         &mut self,
         read: Value<'a>,
         written: Option<Value<'a>>,
-        depth: usize,
+        level: Level,
     ) -> Result<(), Stop> {
         let entries = Vec::from_iter(written.into_iter().flat_map(Value::entries));
         let by_name: BTreeMap<_, _> = entries.iter().map(|it| (it.name(), it.value)).collect();
         let entries =
             if self.has_output { written.map(|_| entries) } else { Some(read.entries().collect()) };
-        let record = Record::new(read, &by_name, entries);
+        let record = Record::new(read, &by_name, entries, level.position);
         self.visitor.record(&record, &self.ancestors)?;
         let parent = self.ancestors.last().map(|parent| parent.path);
         let tag = record.written.first().map(|it| it.value).filter(|it| is_identifier(*it));
@@ -195,13 +217,15 @@ impl<'a> Walk<'_, 'a> {
                 None => record.find_content(entry, self.aliases),
                 Some(partner) => Content::Found(partner),
             };
+            let may_be_field = record.may_be_field(entry);
             let place = Place {
                 record: read,
                 entry,
                 is_written: partner.is_some(),
                 is_ambiguous: matches!(content, Content::Ambiguous),
-                may_be_field: record.may_be_field(entry),
+                may_be_field,
                 path: hash((parent, entry.name())),
+                position: hash((record.position, may_be_field.then(|| entry.name()))),
                 tag,
             };
             if partner.is_none() {
@@ -215,7 +239,7 @@ impl<'a> Walk<'_, 'a> {
                 };
             }
             self.ancestors.push(place);
-            self.value(entry.value, partner, depth)?;
+            self.value(entry.value, partner, Level { position: place.position, ..level })?;
             self.ancestors.pop();
         }
         Ok(())
@@ -250,6 +274,7 @@ impl<'a> Record<'a> {
         read: Value<'a>,
         by_name: &BTreeMap<&'a [u8], Value<'a>>,
         written: Option<Vec<Entry<'a>>>,
+        position: u64,
     ) -> Self {
         let mut absent = by_name.clone();
         let mut dropped = Vec::new();
@@ -268,12 +293,14 @@ impl<'a> Record<'a> {
         let names = |entries: &[Entry<'a>]| {
             entries.iter().fold(0, |sum: u64, entry| sum.wrapping_add(hash(entry.name())))
         };
+        let tag = written.first().map(|first| first.value).filter(|value| may_be_tag(*value));
         Self {
             value: read,
             added_by_value: by_value(&added),
             dropped_by_value: by_value(&dropped),
             names: names(&written),
             differences: hash([names(&dropped), names(&added)]),
+            position: hash((position, tag.map(Value::content))),
             written,
             added,
             dropped,
@@ -286,6 +313,14 @@ impl<'a> Record<'a> {
         self.may_be_struct && is_identifier(entry.key)
     }
 
+    /// Returns whether the value of a dropped entry reappears under another name, and not only
+    /// because another dropped entry has the same value.
+    pub(super) fn keeps_value(&self, entry: Entry<'_>) -> bool {
+        let copies =
+            |all: &[Entry<'_>]| all.iter().filter(|it| it.value.bytes == entry.value.bytes).count();
+        copies(&self.added) >= copies(&self.dropped)
+    }
+
     /// Finds the content of a dropped field, if the record has several aliases or new fields.
     fn find_content(&self, entry: Entry<'a>, aliases: &Aliases) -> Content<'a> {
         if !has_content(entry.value) || !self.may_be_field(entry) {
@@ -295,9 +330,7 @@ impl<'a> Record<'a> {
         if dropped * self.added_contents().count() <= 1 {
             return Content::InOrder;
         }
-        let copies =
-            |all: &[Entry<'_>]| all.iter().filter(|it| it.value.bytes == entry.value.bytes).count();
-        if copies(&self.added) >= copies(&self.dropped) {
+        if self.keeps_value(entry) {
             return Content::Found(entry.value);
         }
         let mut content = Content::InOrder;
@@ -345,6 +378,8 @@ const MAX_IDENTIFIER_BYTES: usize = 64;
 const MAX_IDENTIFIER_DIGITS: usize = 4;
 /// The number of entries beyond which a record is taken for a map.
 const MAX_FIELDS: usize = 128;
+/// The length of the longest tuple that serde supports.
+const MAX_TUPLE: usize = 16;
 pub(super) const MAX_DEPTH: usize = 128;
 /// How often a walk may scan each byte. A byte is scanned once for each enclosing container.
 const SCANS: usize = 16;

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use super::aliases::{Aliases, Learner, Suspects};
 use super::diff::{self, Stop, Visitor};
-use super::inspection::Inspection;
+use super::inspection::{Inspection, Scope};
 use super::order::Pairing;
+use super::positions::Positions;
 use super::probe::{Budget, Digest, Probes};
 use super::reencode::{Reencode, When};
 use super::shapes::{Marks, Shapes};
@@ -169,20 +170,31 @@ impl<'a> Search<'a> {
         Ok(survey)
     }
 
-    /// Probes one difference of each shape, and then all other aliases at once.
+    /// Probes one difference of each shape, then all other aliases at once, and then the rest.
     fn sample(&mut self, added: &Added<'a>) -> Result<Option<Finding>, Stop> {
-        let mut shapes = Shapes::new(self.rule, &self.reader.ignored, added, self.whole.read);
+        let mut positions = Positions::default();
+        let ignored = &self.reader.ignored;
+        let mut shapes = Shapes::new(self.rule, ignored, added, self.whole.read, &mut positions);
         let walked = self.compare(self.whole, &mut shapes);
         let (marks, suspects) = shapes.finish();
-        if let Some(finding) = self.probe(&marks)? {
+        if let Some(finding) = self.probe(&marks, Scope::Path)? {
             return Ok(Some(finding));
         }
         walked?;
-        self.confirm(&suspects)
+        if let Some(finding) = self.confirm(&suspects, &mut positions)? {
+            return Ok(Some(finding));
+        }
+        // Each shape has passed, so the end of the budget is no reason to refuse the value.
+        let batches = positions.batches(added);
+        Ok(batches.iter().map_while(|marks| self.probe(marks, Scope::Entry).ok()).flatten().next())
     }
 
     /// Confirms that a key which is an alias in one record is an alias in all of them.
-    fn confirm(&mut self, suspects: &Suspects<'a>) -> Result<Option<Finding>, Stop> {
+    fn confirm(
+        &mut self,
+        suspects: &Suspects<'a>,
+        positions: &mut Positions<'a>,
+    ) -> Result<Option<Finding>, Stop> {
         self.learn(&suspects.examples)?;
         let mut renames = suspects.renames(&self.aliases);
         if renames.is_empty() {
@@ -190,8 +202,11 @@ impl<'a> Search<'a> {
         }
         let mut probes = self.probes(self.whole);
         for _ in 0..MAX_FALSE_ALIASES {
-            let Some(rename) = probes.find_false_alias(&renames)? else { return Ok(None) };
-            if let Some(finding) = self.probe(&Marks::from([rename.old.start]))? {
+            let Some(rename) = probes.find_false_alias(&renames)? else {
+                positions.exclude(&renames);
+                return Ok(None);
+            };
+            if let Some(finding) = self.probe(&Marks::from([rename.old.start]), Scope::Entry)? {
                 return Ok(Some(finding));
             }
             // Records with these names ignore the key, or read it in another way.
@@ -210,13 +225,13 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    fn probe(&self, marks: &Marks) -> Result<Option<Finding>, Stop> {
+    fn probe(&self, marks: &Marks, scope: Scope) -> Result<Option<Finding>, Stop> {
         self.in_specimen(marks, |pair, marks| {
             let mut survey = Survey::of_marks(marks);
             let surveyed = self.compare(pair, &mut survey);
             let ignored = &self.reader.ignored;
             let mut inspection =
-                Inspection::new(self.rule, ignored, self.probes(pair), survey.added, marks);
+                Inspection::new(self.rule, scope, ignored, self.probes(pair), survey.added, marks);
             let walked = self.compare(pair, &mut inspection).and(surveyed);
             if inspection.finding.is_some() {
                 Ok(inspection.finding)

@@ -2,22 +2,32 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::diff::{Place, Record, Stop, Visitor};
+use super::diff::{Place, Record, Stop, Visitor, hash};
 use super::inspect::{Finding, MAX_PATHS, Rule};
 use super::probe::{Probes, Reading, name_of, text_of};
 use super::shapes::Marks;
 use super::survey::{Added, MAX_MOVES};
 use super::syntax::Value;
 
+/// The entries that count as unread once a probe has shown that one entry is unread.
+#[derive(Clone, Copy)]
+pub(super) enum Scope {
+    /// All entries with its path. This saves probes, but the variants of an enum may share a path.
+    Path,
+    /// Only the entry itself.
+    Entry,
+}
+
 pub(super) struct Inspection<'a> {
     rule: Rule,
+    scope: Scope,
     ignored: &'a [String],
     probes: Probes<'a>,
     added: Added<'a>,
     marks: &'a Marks,
-    /// The paths of unknown fields, whose content needs no inspection.
+    /// The scopes of unknown fields, whose content needs no inspection.
     unknown: BTreeSet<u64>,
-    /// The paths of fields that this build writes, but does not read.
+    /// The scopes of fields that this build writes, but does not read.
     computed: BTreeSet<u64>,
     /// The first missing field of each probed record, by the offset of the record.
     missing: BTreeMap<usize, Option<String>>,
@@ -47,14 +57,14 @@ impl<'a> Visitor<'a> for Inspection<'a> {
             return Ok(false);
         }
         if self.marks.contains(&place.entry.key.start) {
-            self.unknown.remove(&place.path);
+            self.unknown.remove(&self.scope.of(place));
             if self.rule == Rule::Renamed {
                 self.check_renamed(record, place, ancestors)?;
             } else {
                 self.check_unknown(record, place, ancestors)?;
             }
         }
-        Ok(!self.unknown.contains(&place.path))
+        Ok(!self.unknown.contains(&self.scope.of(place)))
     }
 
     fn changed(
@@ -76,6 +86,7 @@ impl<'a> Visitor<'a> for Inspection<'a> {
 impl<'a> Inspection<'a> {
     pub(super) fn new(
         rule: Rule,
+        scope: Scope,
         ignored: &'a [String],
         probes: Probes<'a>,
         added: Added<'a>,
@@ -83,6 +94,7 @@ impl<'a> Inspection<'a> {
     ) -> Self {
         Self {
             rule,
+            scope,
             ignored,
             probes,
             added,
@@ -96,7 +108,8 @@ impl<'a> Inspection<'a> {
     }
 
     fn is_computed(&self, ancestors: &[Place<'a>]) -> bool {
-        let is_computed = |it: &Place<'_>| it.is_written && self.computed.contains(&it.path);
+        let is_computed =
+            |it: &Place<'_>| it.is_written && self.computed.contains(&self.scope.of(*it));
         !self.computed.is_empty() && ancestors.iter().any(is_computed)
     }
 
@@ -109,7 +122,8 @@ impl<'a> Inspection<'a> {
         if let Some(path) = self.unknown_path(place, ancestors)? {
             return self.report(path);
         }
-        let may_be_variant = !record.added.is_empty() && !self.unknown.contains(&place.path);
+        let may_be_variant =
+            !record.added.is_empty() && !self.unknown.contains(&self.scope.of(place));
         if may_be_variant && self.probes.has_unknown_key(place)? {
             return self.report_variant(place.entry.key, ancestors);
         }
@@ -183,7 +197,7 @@ impl<'a> Inspection<'a> {
         ancestors: &[Place<'a>],
     ) -> Result<Option<String>, Stop> {
         let Reading::Unread(mut path) = self.probes.reading(place)? else { return Ok(None) };
-        self.unknown.insert(place.path);
+        self.unknown.insert(self.scope.of(place));
         if path.is_none() {
             path = self.parent_path(ancestors)?.map(|parent| parent + &name_of(place.entry));
         }
@@ -201,7 +215,7 @@ impl<'a> Inspection<'a> {
                     self.probes.is_in_map(*place)?
                 }
                 None => {
-                    self.computed.extend(place.is_written.then_some(place.path));
+                    self.computed.extend(place.is_written.then_some(self.scope.of(*place)));
                     return Ok(None);
                 }
             };
@@ -211,6 +225,16 @@ impl<'a> Inspection<'a> {
             }
         }
         Ok(Some(path))
+    }
+}
+
+impl Scope {
+    /// Returns a hash that all entries in the scope of `place` share.
+    fn of(self, place: Place<'_>) -> u64 {
+        match self {
+            Self::Path => place.path,
+            Self::Entry => hash(place.entry.key.start),
+        }
     }
 }
 

@@ -7,7 +7,8 @@
 //! with more values than a type would declare is data, such as an ID or the key of a map.
 //!
 //! A chosen difference may be an alias that another record of its class lacks, so the keys that are
-//! not chosen are kept as [`Suspects`], and probed all at once.
+//! not chosen are kept as [`Suspects`], and probed all at once. The differences that no alias
+//! explains are left to [`Positions`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -16,6 +17,7 @@ use super::aliases::Suspects;
 use super::diff::{Place, Record, Stop, Visitor, hash, is_identifier};
 use super::inspect::Rule;
 use super::inspection::is_listed;
+use super::positions::Positions;
 use super::survey::Added;
 use super::syntax::{Entry, Value};
 
@@ -30,6 +32,7 @@ pub(super) struct Shapes<'s, 'a> {
     classes: BTreeMap<u64, Class>,
     marks: Marks,
     suspects: Suspects<'a>,
+    positions: &'s mut Positions<'a>,
     /// The dropped names for which the records that lack the name are marked.
     moved: BTreeSet<&'a [u8]>,
     /// The number of features that may still be looked up.
@@ -74,6 +77,7 @@ impl<'s, 'a> Shapes<'s, 'a> {
         ignored: &'s [String],
         added: &'s Added<'a>,
         document: Value<'a>,
+        positions: &'s mut Positions<'a>,
     ) -> Self {
         Self {
             rule,
@@ -82,6 +86,7 @@ impl<'s, 'a> Shapes<'s, 'a> {
             classes: BTreeMap::new(),
             marks: Marks::new(),
             suspects: Suspects::default(),
+            positions,
             moved: BTreeSet::new(),
             work_left: document.bytes.len().saturating_mul(WORK_PER_BYTE).saturating_add(FREE_WORK),
             room: MAX_VALUES,
@@ -171,6 +176,10 @@ impl<'a> Visitor<'a> for Shapes<'_, 'a> {
                 let difference = Difference { record, entry, twin, is_added: true };
                 self.note_entry(record.value.start, difference, ancestors)?;
             }
+            if record.added.iter().any(|it| !record.dropped_by_value.contains_key(it.value.bytes)) {
+                let position = hash((record.position, record.names, record.differences));
+                self.positions.insert(position, record.value.start, None);
+            }
         }
         Ok(())
     }
@@ -197,6 +206,12 @@ impl<'a> Visitor<'a> for Shapes<'_, 'a> {
             if may_be_alias && twin.is_none() && !entry.value.is_empty() {
                 self.suspects.insert(record, entry.key);
             }
+            // An empty value is misread only if another field gets its default instead.
+            let matters = !entry.value.is_empty() || !record.added.is_empty();
+            if place.may_be_field && matters && !record.keeps_value(entry) {
+                let position = hash((place.position, record.names, record.differences));
+                self.positions.insert(position, entry.key.start, moved_to.map(|_| entry.name()));
+            }
         }
         Ok(true)
     }
@@ -210,6 +225,8 @@ impl<'a> Visitor<'a> for Shapes<'_, 'a> {
         if self.rule == Rule::Renamed {
             return Ok(());
         }
+        let position = ancestors.last().map(|parent| parent.position);
+        self.positions.insert(hash((position, written.bytes)), read.start, None);
         let field = ancestors.last().filter(|it| it.may_be_field).map(|it| it.entry.name());
         let texts =
             [(Feature::Name, hash(read.bytes)), (Feature::Replacement, hash(written.bytes))];
