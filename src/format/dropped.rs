@@ -5,12 +5,12 @@
 
 use super::{LocalTypes, Usage, descriptor};
 use crate::codec::format::FieldCheck;
-use crate::codec::guard::take_skipped;
+use crate::codec::guard::{take_dropped, take_skipped};
 use crate::codec::{
     CodecEntry, CodecFault, CodecRegistry, DecodeError, RemoteMessage, decode_reply,
 };
 
-/// The check of the messages of a type with `evolve`, in a codec with names.
+/// The check of the messages of a type in a codec with names.
 #[derive(Clone, Copy)]
 pub(crate) struct MessageCheck(fn(&CodecEntry) -> Option<FieldCheck>);
 
@@ -18,12 +18,12 @@ impl MessageCheck {
     /// Returns `None` if the messages that `entry` decodes as an `M` need no check.
     pub(crate) fn new<M: RemoteMessage>(entry: &CodecEntry) -> Option<Self> {
         let check = Self(|entry| {
-            FieldCheck::of_evolving(descriptor::<M>(), Some(entry), &entry.wire_name())
+            FieldCheck::of_message(descriptor::<M>(), Some(entry), &entry.wire_name())
         });
         check.0(entry).map(|_| check)
     }
 
-    /// Checks a message of which the type may have skipped a field.
+    /// Checks a message of which the type may have dropped a field.
     pub(crate) fn apply(self, entry: &CodecEntry, bytes: &[u8]) -> Result<(), Box<CodecFault>> {
         match self.0(entry).map(|check| check.apply(bytes)) {
             Some(Err(DecodeError::Codec(error))) => Err(Box::new(error.fault().clone())),
@@ -32,16 +32,17 @@ impl MessageCheck {
     }
 }
 
-/// Like [`decode_reply`], but refuses a renamed field if this build declares `evolve`.
+/// Like [`decode_reply`], but refuses a renamed field.
 #[inline]
 pub(crate) fn decode_message<M: RemoteMessage>(
     found: Option<&'static CodecEntry>,
     wire_name: &str,
     bytes: &[u8],
 ) -> Result<M, DecodeError> {
+    take_dropped();
     let message = decode_reply(found, wire_name, bytes);
-    if message.is_ok() && take_skipped() {
-        if let Some(check) = FieldCheck::of_evolving(descriptor::<M>(), found, wire_name) {
+    if message.is_ok() && take_dropped() {
+        if let Some(check) = FieldCheck::of_message(descriptor::<M>(), found, wire_name) {
             check.apply(bytes)?;
         }
     }
@@ -73,5 +74,7 @@ pub(super) fn pending_check<M: RemoteMessage>(
 ) -> Option<FieldCheck> {
     let check =
         || FieldCheck::new(LocalTypes { registry, own: &[descriptor::<M>()] }, format, usage);
-    take_skipped().then(check).flatten()
+    let has_skipped = take_skipped();
+    let is_suspect = if usage == Usage::Message { take_dropped() } else { has_skipped };
+    is_suspect.then(check).flatten()
 }

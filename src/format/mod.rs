@@ -40,16 +40,17 @@ pub(crate) fn of<M: RemoteMessage>() -> &'static str {
     spellings::<M>()[0]
 }
 
-/// Returns this build's format of an `M`, and the same format without the word `!exact`, which
-/// some stored values lack.
-fn spellings<M: RemoteMessage>() -> [&'static str; 2] {
+/// Returns this build's format of an `M`, the same format without the word `!exact`, which some
+/// stored values lack, and the format that other nodes are sent.
+fn spellings<M: RemoteMessage>() -> [&'static str; 3] {
     // The leak is bounded: there is a single entry for each type that the program stores.
-    static CACHE: RwLock<BTreeMap<TypeId, [&'static str; 2]>> = RwLock::new(BTreeMap::new());
+    static CACHE: RwLock<BTreeMap<TypeId, [&'static str; 3]>> = RwLock::new(BTreeMap::new());
     if let Some(cached) = CACHE.read().get(&TypeId::of::<M>()) {
         return *cached;
     }
     // Tracing runs the type's code, so it must not hold the lock.
-    let formats = [const { Descriptor::of::<M>() }.format(), stored_format::<M>()];
+    let descriptor = const { Descriptor::of::<M>() };
+    let formats = [descriptor.format(), stored_format::<M>(), descriptor.sent_format()];
     *CACHE.write().entry(TypeId::of::<M>()).or_insert_with(|| formats.map(|it| &*it.leak()))
 }
 
@@ -58,12 +59,18 @@ pub(crate) fn with_codec<M: RemoteMessage>(codec: &str) -> String {
     [codec, ":", without_codec::<M>()].concat()
 }
 
+/// Like [`with_codec`], but for a value that goes to other nodes instead of a store.
+pub(crate) fn sent_with_codec<M: RemoteMessage>(codec: &str) -> String {
+    let [.., sent] = spellings::<M>();
+    [codec, ":", sent.split_once(':').unwrap_or_default().1].concat()
+}
+
 /// Returns the format of `M` without the codec and its colon.
 pub(crate) fn without_codec<M: RemoteMessage>() -> &'static str {
     of::<M>().split_once(':').unwrap_or_default().1
 }
 
-/// Returns whether `format` is this build's format of an `M`, in either of its spellings.
+/// Returns whether `format` is this build's format of an `M`, in any of its spellings.
 pub(crate) fn is_own<M: RemoteMessage>(format: &str) -> bool {
     let Some((_, rest)) = format.split_once(':') else { return false };
     spellings::<M>().iter().any(|own| own.split_once(':').is_some_and(|(_, own)| own == rest))

@@ -184,7 +184,8 @@ impl RemoteRef {
         let descriptor = chosen.encoding.descriptor();
         let mut payload = Vec::new();
         encode_within(value, &chosen, self.peer().max_message() / 2, &mut payload)?;
-        let wire_name = format::fit(&descriptor.format(), self.peer().max_message()).into_owned();
+        let wire_name =
+            format::fit(&descriptor.sent_format(), self.peer().max_message()).into_owned();
         Ok(Encoded { wire_name, payload })
     }
 

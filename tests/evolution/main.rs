@@ -8,4 +8,5 @@ mod incomplete;
 mod links;
 mod simulation;
 mod stores;
+mod undeclared;
 mod writing;

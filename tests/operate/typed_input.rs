@@ -122,8 +122,8 @@ async fn tell_and_ask_refuse_ignored_keys() {
     }
     for verb in ["tell", "ask"] {
         for (message, is_refused) in [
-            (r#"{"Units":1}"#, true),
-            (r#"{"Units":1} --ignore-unknown-fields"#, false),
+            (r#"{"units":1,"Units":2}"#, true),
+            (r#"{"units":1,"Units":2} --ignore-unknown-fields"#, false),
             (r#"{"units":1}"#, false),
         ] {
             let command = format!("{verb} /user/count typed.v1.Item {message}");

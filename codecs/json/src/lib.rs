@@ -2,7 +2,8 @@
 //!
 //! JSON is readable in a packet capture and supported by every language, but is twice as large as
 //! the default format and about three times as slow. The decoder ignores unknown fields, so a type
-//! can gain optional fields without changing its manifest.
+//! can gain optional fields without changing its manifest. A node refuses a message that has an
+//! unknown field and lacks another, because the field may have been renamed.
 //!
 //! JSON cannot represent NaN or infinity, so a message with such a value is refused. All other
 //! numbers round-trip exactly. A whole float below 2⁵³ is accepted for an integer.

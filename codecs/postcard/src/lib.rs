@@ -6,8 +6,9 @@
 //! embedded device. Few libraries exist for other languages.
 //!
 //! The format is not self-describing. The order and types of the fields define the schema, so a
-//! changed type needs a new manifest. The serde attributes `flatten`, `tag`, `untagged` and
-//! `skip_serializing_if` are not supported.
+//! changed type needs a new manifest. Nodes compare the layouts of their types, and refuse a
+//! message whose fields or variants have moved. The serde attributes `flatten`, `tag`, `untagged`
+//! and `skip_serializing_if` are not supported.
 //!
 //! # Size and speed
 //!
@@ -47,7 +48,8 @@
 use postcard::ser_flavors::Flavor;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tellwire_proto::codec::{Codec, CodecFault, Part, guard};
+use tellwire_proto::codec::format::Traceable;
+use tellwire_proto::codec::{Bincode, Codec, CodecFault, Part, guard};
 
 /// The codec for version 1 of the postcard format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,6 +58,8 @@ pub struct Postcard;
 impl<M: Serialize + DeserializeOwned> Codec<M> for Postcard {
     const NAME: &'static str = "postcard";
     const PART: Option<Part<M>> = Some(Part::of_serde());
+    // Both codecs arrange a type's fields and variants in the same way.
+    const LAYOUT: Option<Traceable> = <Bincode as Codec<M>>::LAYOUT;
 
     fn encode(message: &M, out: &mut Vec<u8>) -> Result<(), CodecFault> {
         postcard::serialize_with_flavor(message, AppendWriter(out)).map_err(CodecFault::encode)

@@ -25,6 +25,7 @@
 //! therefore reports the expected type and its location using only identifiers from the program.
 
 mod ignored;
+mod keys;
 mod location;
 
 use std::cell::{Cell, OnceCell};
@@ -39,6 +40,10 @@ use serde::de::{
 #[doc(hidden)]
 pub use self::ignored::take_skipped;
 pub(super) use self::ignored::{Ignored, watch_ignored};
+pub(super) use self::keys::confirm_keys;
+#[doc(hidden)]
+pub use self::keys::take_dropped;
+use self::keys::{Expected, Keys};
 use self::location::ErrorLocation;
 use super::{CodecFault, shorten};
 
@@ -162,6 +167,7 @@ pub struct Guard {
     location: Cell<Option<ErrorLocation>>,
     /// The names of the enum whose variant is read next.
     variants: Cell<&'static [&'static str]>,
+    keys: Keys,
 }
 
 /// The limit that a decoding exceeded.
@@ -191,6 +197,7 @@ impl Guard {
             exceeded: Cell::new(None),
             location: Cell::new(None),
             variants: Cell::new(&[]),
+            keys: Keys::default(),
         }
     }
 
@@ -230,7 +237,10 @@ impl Guard {
         describe: impl FnOnce(&E) -> Option<String>,
     ) -> Result<T, CodecFault> {
         match outcome {
-            Ok(value) if self.is_within_budget() => Ok(value),
+            Ok(value) if self.is_within_budget() => {
+                self.keys.finish();
+                Ok(value)
+            }
             Ok(_) => Err(self.decode_fault("", None)),
             Err(error) => Err(self.decode_fault(&error, describe(&error))),
         }
@@ -392,6 +402,7 @@ macro_rules! forward_named {
             self, name: &'static str, parts: &'static [&'static str], visitor: V
         ) -> Result<V::Value, D::Error> {
             let Self { inner, level } = self;
+            level.guard.keys.note_plain(name);
             if $shape == OPEN {
                 level.guard.variants.set(parts);
             }
@@ -426,7 +437,8 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Guarded<'_, D> {
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
         let Self { inner, level } = self;
         ignored::report_buffered();
-        inner.deserialize_any(GuardedVisitor::<V, OPEN> { visitor, level })
+        level.guard.keys.note_buffered();
+        inner.deserialize_any(GuardedVisitor::<V, ANY> { visitor, level })
     }
 
     #[inline(always)]
@@ -473,11 +485,15 @@ const FIXED: u8 = 1;
 /// The shape of the name of a field or variant, which is otherwise open.
 const NAME: u8 = 2;
 
+/// The shape of a value that the type buffers, which is otherwise open.
+const ANY: u8 = 3;
+
 /// Forwards the `Visitor` methods for strings and bytes, and reports names.
 macro_rules! forward_text {
     ($($method:ident($type:ty))*) => {$(
         #[inline(always)]
         fn $method<E: Error>(self, value: $type) -> Result<V::Value, E> {
+            self.level.guard.keys.note_text(value.as_ref(), SHAPE);
             if SHAPE == NAME {
                 ignored::report_name(value.as_ref(), self.level.remaining);
                 ignored::report_variant(value.as_ref(), self.level.guard.variants.take());
@@ -550,7 +566,8 @@ impl<'de, V: Visitor<'de>, const SHAPE: u8> Visitor<'de> for GuardedVisitor<'_, 
         let level = self.level.descend()?;
         match SHAPE {
             FIXED => self.visitor.visit_map(Guarded { inner: access, level }),
-            _ => self.visitor.visit_map(Elements::new(access, level)),
+            ANY => self.visitor.visit_map(Entries::new(access, level, Expected::Text)),
+            _ => self.visitor.visit_map(Entries::new(access, level, Expected::Name)),
         }
     }
 
@@ -697,7 +714,21 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Elements<'_, A> {
     }
 }
 
-impl<'de, A: MapAccess<'de>> MapAccess<'de> for Elements<'_, A> {
+/// Access to the entries of a map, which also notes the buffered keys.
+struct Entries<'g, A> {
+    elements: Elements<'g, A>,
+    expected: Expected,
+    has_keys: bool,
+}
+
+impl<'g, A> Entries<'g, A> {
+    #[inline]
+    fn new(inner: A, level: Level<'g>, expected: Expected) -> Self {
+        Self { elements: Elements::new(inner, level), expected, has_keys: false }
+    }
+}
+
+impl<'de, A: MapAccess<'de>> MapAccess<'de> for Entries<'_, A> {
     type Error = A::Error;
 
     #[inline]
@@ -705,18 +736,25 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Elements<'_, A> {
         &mut self,
         seed: S,
     ) -> Result<Option<S::Value>, A::Error> {
-        self.charge_next::<S::Value, _>()?;
-        self.fields.next_key_seed(seed)
+        self.elements.charge_next::<S::Value, _>()?;
+        let keys = &self.elements.fields.level.guard.keys;
+        keys.expect(self.expected);
+        let key = self.elements.fields.next_key_seed(seed);
+        self.has_keys |= keys.expect(Expected::Nothing);
+        if self.has_keys && matches!(key, Ok(None)) {
+            keys.end_record();
+        }
+        key
     }
 
     #[inline]
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, A::Error> {
-        self.fields.level.guard.charge_memory::<S::Value, _>()?;
-        self.fields.next_value_seed(seed)
+        self.elements.fields.level.guard.charge_memory::<S::Value, _>()?;
+        self.elements.fields.next_value_seed(seed)
     }
 
     #[inline]
     fn size_hint(&self) -> Option<usize> {
-        self.grant(self.fields.inner.size_hint())
+        self.elements.grant(self.elements.fields.inner.size_hint())
     }
 }

@@ -228,7 +228,7 @@ pub trait Codec<M>: 'static {
     /// should set `Some(Part::of_serde())`. With the default of `None`, messages inside such
     /// composites are not converted between versions.
     const PART: Option<Part<M>> = None;
-    /// The access to the type's layout, which only bincode has.
+    /// The access to the type's layout, which only bincode and Postcard have.
     #[doc(hidden)]
     const LAYOUT: Option<Traceable> = None;
 

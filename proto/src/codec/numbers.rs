@@ -20,6 +20,7 @@ use serde::{Deserializer, Serialize};
 pub(super) use self::census::Census;
 use self::exact::Exact;
 use super::CodecFault;
+use super::guard::confirm_keys;
 
 /// The format of an input.
 #[derive(Debug, Clone, Copy)]
@@ -73,7 +74,10 @@ pub fn decode<M: Serialize>(
 ) -> Result<M, CodecFault> {
     let attempt = Attempt::new(syntax, Reading::default());
     match read(&attempt) {
-        Ok(message) if !attempt.relevant.get().narrow_floats => Ok(message),
+        Ok(message) if !attempt.relevant.get().narrow_floats => {
+            confirm_keys(&message, matches!(syntax, Syntax::Json(_)));
+            Ok(message)
+        }
         Ok(message) => attempt.refuse_overflow(message, &read),
         Err(failure) => attempt.retry(failure, &read),
     }

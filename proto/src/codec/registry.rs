@@ -12,6 +12,8 @@ use std::sync::Arc;
 use thiserror::Error;
 
 use super::accepted::{Accepted, EVOLVE, MAX_LIST_BYTES, MAX_NAMES};
+use super::format::FieldCheck;
+use super::guard::take_dropped;
 use super::macros::Linked;
 use super::markers::{LAYOUTS, mark_fingerprint};
 use super::reading::ReadOptions;
@@ -169,9 +171,15 @@ impl CodecRegistry {
     ///
     /// # Errors
     /// Returns `DecodeError::Unknown` if the wire name is not registered, or `DecodeError::Codec`
-    /// if [`CodecEntry::decode`] fails.
+    /// if [`CodecEntry::decode`] fails, or if the message may have a renamed field.
     pub fn decode<M: 'static>(&self, wire_name: &str, bytes: &[u8]) -> Result<M, DecodeError> {
-        decode_with(self.find(wire_name), wire_name, bytes)
+        let found = self.find(wire_name);
+        take_dropped();
+        let message = decode_with(found, wire_name, bytes)?;
+        let suspect = found.filter(|_| take_dropped());
+        let check =
+            suspect.and_then(|it| FieldCheck::of_message(*it.descriptor(), found, wire_name));
+        check.map_or(Ok(()), |check| check.apply(bytes)).and(Ok(message))
     }
 
     /// Returns a hash of the registry's wire names, schema hashes and `evolve` declarations. The

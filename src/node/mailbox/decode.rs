@@ -2,7 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use crate::codec::guard::take_skipped;
+use crate::codec::guard::{take_dropped, take_skipped};
 use crate::codec::{CodecEntry, CodecError, CodecFault, Decode};
 use crate::event::Reason;
 use crate::format::MessageCheck;
@@ -24,10 +24,13 @@ pub(super) struct Decoder<M> {
 impl<M> Decoder<M> {
     #[inline]
     pub(super) fn decode(self, codec: &CodecEntry, bytes: &[u8]) -> Result<M, Box<CodecFault>> {
-        if self.check.is_none() {
-            return (self.from_bytes)(bytes);
+        let Some(check) = self.check else { return (self.from_bytes)(bytes) };
+        take_dropped();
+        let message = (self.from_bytes)(bytes);
+        if message.is_ok() && take_dropped() {
+            check.apply(codec, bytes)?;
         }
-        self.decode_watching(codec, bytes).map(|(message, _)| message)
+        message
     }
 
     /// Like `decode`, but also returns whether the type may have skipped a field.
@@ -37,9 +40,10 @@ impl<M> Decoder<M> {
         bytes: &[u8],
     ) -> Result<(M, bool), Box<CodecFault>> {
         take_skipped();
+        take_dropped();
         let message = (self.from_bytes)(bytes)?;
         let has_skipped = take_skipped();
-        if let Some(check) = self.check.filter(|_| has_skipped) {
+        if let Some(check) = self.check.filter(|_| take_dropped()) {
             check.apply(codec, bytes)?;
         }
         Ok((message, has_skipped))

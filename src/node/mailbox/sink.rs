@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::address::{Address, UniqueAddress};
 use crate::codec::{CodecEntry, CodecFault, DecodeError, RemoteMessage};
 use crate::event::{Reason, SchemaMismatch, brief};
+use crate::format::decode_message;
 use crate::node::mailbox::directory::Directory;
 use crate::node::peer::reply_to::ReplyTo;
 use crate::path::ActorPath;
@@ -182,12 +183,12 @@ impl InboundTell<'_> {
     /// # Errors
     ///
     /// Returns [`DecodeError`] if the wire name is unknown or belongs to another type than `M`, or
-    /// if the payload is malformed.
+    /// if the payload is malformed or may have a renamed field.
     pub fn decode<M: RemoteMessage>(&self) -> Result<M, DecodeError> {
         let Self { target, wire_name, payload, .. } = *self;
         let codec = self.arrival.codec(target, wire_name).or_else(|| M::ENTRY(wire_name));
         let unknown = || DecodeError::Unknown { wire_name: brief(wire_name, MAX_NAME_BYTES) };
-        Ok(codec.ok_or_else(unknown)?.decode(payload)?)
+        decode_message(Some(codec.ok_or_else(unknown)?), wire_name, payload)
     }
 }
 

@@ -169,7 +169,7 @@ impl NameTable {
             let Descriptor { codec, manifest, .. } = name.descriptor;
             let registered = registry.and_then(|registry| registry.find_parts(codec, manifest));
             let descriptor = registered.map_or(name.descriptor, CodecEntry::descriptor);
-            descriptions.add_own(definitions, &descriptor.format())
+            descriptions.add_own(definitions, &descriptor.sent_format())
         })
     }
 }

@@ -348,11 +348,11 @@ impl<V: RemoteMessage> State<V> {
             Some(encoding) => {
                 let mut bytes = Vec::new();
                 encode_checked(encoding, value, &mut bytes)?;
-                (encoding.codec(), encoding.manifest(), encoding.descriptor().format(), bytes)
+                (encoding.codec(), encoding.manifest(), encoding.descriptor().sent_format(), bytes)
             }
             None => {
                 let (codec, bytes) = self.core.encode_stored(value)?;
-                (codec, V::MANIFEST, format::with_codec::<V>(codec), bytes)
+                (codec, V::MANIFEST, format::sent_with_codec::<V>(codec), bytes)
             }
         };
         check_round_trip(value, codec, manifest, &bytes)?;

@@ -85,7 +85,7 @@ impl<T: RemoteMessage> StreamSender<T> {
         };
         let wire_name = format!("{}:{}", encoding.codec(), encoding.manifest());
         let encoded = EncodedStreamSender::open(core, reply_to)?;
-        encoded.0.accept(encoding.descriptor().format());
+        encoded.0.accept(encoding.descriptor().sent_format());
         Ok(Self { encoded, encoding, wire_name, scratch: Vec::new() })
     }
 

@@ -6,13 +6,15 @@
 //!
 //! 1. While the value is decoded, the guard notes whether the type skips a part or buffers one, as
 //!    serde does for tagged enums, `flatten` and `serde_json::Value`. If the type does neither, the
-//!    check ends.
+//!    check ends. For a message, it also ends if a hash shows that no buffered key was dropped.
 //! 2. The decoded value is encoded again and compared with the input. If the output has all of the
 //!    input's fields, the check ends. A field that the type writes but does not read therefore
 //!    passes.
 //! 3. A field that differs is *probed*: a copy of the input is changed in that field, and decoded
 //!    again. One field of each shape is probed, in a short copy of the input.
 //! 4. If a field is an alias, one more probe confirms the alias for all records together.
+//! 5. Records of one shape may have different types, so the other differences are probed one by
+//!    one, with the work that remains.
 //!
 //! The work is limited, and a value that needs more is refused. For a follower's records, and for
 //! messages of which only the writer declares `evolve`, the check precedes decoding, and costs one
@@ -27,6 +29,7 @@ mod diff;
 mod inspect;
 mod inspection;
 mod order;
+mod positions;
 mod probe;
 mod reencode;
 mod shapes;
@@ -63,15 +66,11 @@ struct Checked {
 
 impl FieldCheck {
     /// Returns the check for the values of a format, or `None` if they need none.
-    ///
-    /// A message is checked only if its writer or this build declares `evolve`.
     #[must_use]
     pub fn new(local: LocalTypes<'_>, format: &str, usage: Usage) -> Option<Self> {
         let find = |codec: &str, manifest: &str| {
             let registered = || Some(*local.registry.find_parts(codec, manifest)?.descriptor());
-            let found = find_own(local.own, codec, manifest).or_else(registered)?;
-            let is_marked = parse(format).any(|it| it.manifest == manifest && it.is_marked);
-            (usage != Usage::Message || is_marked || found.evolution.is_marked).then_some(found)
+            find_own(local.own, codec, manifest).or_else(registered)
         };
         let mut check = Self::of_types(format, usage, &find)?;
         for Checked { local: state, reader } in &mut check.types {
@@ -81,10 +80,10 @@ impl FieldCheck {
         Some(check)
     }
 
-    /// Returns the check for the messages of a type for which this build declares `evolve`,
-    /// whatever their writer declares. `entry` is the registry's entry for the wire name.
+    /// Returns the check for the decoded messages of a type. `entry` is the registry's entry for
+    /// the wire name.
     #[must_use]
-    pub fn of_evolving(
+    pub fn of_message(
         own: Descriptor,
         entry: Option<&CodecEntry>,
         wire_name: &str,
@@ -96,17 +95,19 @@ impl FieldCheck {
                 let linked = || LINKED.get(manifest)?.iter().copied().find(has_name);
                 entry.filter(has_name).or_else(linked).map(|entry| *entry.descriptor())
             };
-            find_own(&[own], codec, manifest)
-                .or_else(registered)
-                .filter(|it| it.evolution.is_marked)
+            find_own(&[own], codec, manifest).or_else(registered)
         };
         Self::of_types(wire_name, Usage::Message, &find)
     }
 
-    /// Removes the types that [`of_evolving`](Self::of_evolving) covers while it decodes a message.
-    pub(super) fn before_decoding(mut self) -> Option<Self> {
+    /// Leaves a message to [`of_message`](Self::of_message), unless only its writer declares
+    /// `evolve`. Such a type has probably changed, so readers of the bytes get the check too.
+    pub(super) fn before_decoding(mut self, format: &str) -> Option<Self> {
         if self.usage == Usage::Message {
-            self.types.retain(|checked| !checked.local.evolution.is_marked);
+            self.types.retain(|Checked { local, .. }| {
+                let mut written = parse(format).filter(|it| it.manifest == local.manifest);
+                !local.evolution.is_marked && written.any(|it| it.is_marked)
+            });
         }
         (!self.types.is_empty()).then_some(self)
     }
@@ -157,7 +158,11 @@ impl FieldCheck {
         for (codec, syntax) in Syntax::ALL.into_iter().filter(|it| is_framed || it.0 == value.codec)
         {
             shape = value.manifest.starts_with(MADE).then(|| Shape::find(value.manifest)).flatten();
-            let checked = |manifest: &str| Checked::new(find(codec, manifest)?, syntax);
+            let checked = |manifest: &str| {
+                // tellwire keeps its own messages compatible.
+                let is_exempt = usage == Usage::Message && manifest.starts_with("tellwire.v");
+                Checked::new(find(codec, manifest).filter(|_| !is_exempt)?, syntax)
+            };
             match &shape {
                 Some(shape) => types.extend(shape.manifests().into_iter().filter_map(checked)),
                 None => types.extend(checked(value.manifest)),

@@ -118,12 +118,18 @@ impl Descriptor {
         Self { schema, ..self }
     }
 
-    /// Returns the type's layout, which is traced on first use.
+    /// Returns the layout of a bincode type, which is traced on first use.
     #[must_use]
     pub fn traced(&self) -> Option<&'static Traced> {
         self.traceable
+            .filter(|_| self.may_have_layout())
             .filter(|_| cfg!(panic = "unwind") || self.is_traced_despite_aborts())?
             .trace()
+    }
+
+    /// Returns the layout of a Postcard type, which nodes compare, but neither convert nor store.
+    pub(super) fn compared_layout(&self) -> Option<&'static Traced> {
+        self.traceable.filter(|_| !self.may_have_layout() && !self.is_by_position())?.trace()
     }
 
     /// Returns whether a program that aborts on a panic traces the type. A type whose code unwraps
@@ -141,9 +147,9 @@ impl Descriptor {
             || registered.any(|entries| entries.iter().any(|entry| is_declared(entry.descriptor())))
     }
 
-    /// Returns whether the codec and the manifest allow the type to have a layout.
+    /// Returns whether the codec and the manifest allow values to be read through a layout.
     pub(in crate::codec) const fn may_have_layout(&self) -> bool {
-        self.traceable.is_some()
+        self.traceable.is_some() && !matches!(self.codec.as_bytes(), b"postcard")
     }
 
     /// Returns this descriptor as if the type declared `evolve`, because another build does.
@@ -191,8 +197,26 @@ impl Descriptor {
     /// Returns the format of the values that this encoding writes.
     #[must_use]
     pub fn format(&self) -> String {
-        let mut format = self.written().to_string();
-        for part in self.part_descriptors().iter().map(Self::written).filter(Written::has_words) {
+        self.format_by(Self::written)
+    }
+
+    /// Like [`format`](Self::format), but for a value that goes to another node. The result also
+    /// has the layouts of Postcard types.
+    #[must_use]
+    pub fn sent_format(&self) -> String {
+        self.format_by(|local| match local.compared_layout() {
+            Some(traced) => Written {
+                layout_hash: Some(traced.hash()),
+                layout_text: Some(traced.text()),
+                ..local.written()
+            },
+            None => local.written(),
+        })
+    }
+
+    fn format_by(&self, written: fn(&Self) -> Written<'static>) -> String {
+        let mut format = written(self).to_string();
+        for part in self.part_descriptors().iter().map(written).filter(Written::has_words) {
             format = format!("{format} {part}");
         }
         format
@@ -201,7 +225,7 @@ impl Descriptor {
     /// Returns whether the type declares `evolve` in bincode, but has no layout. Its values are
     /// refused, because a change of the type would go unnoticed.
     pub(in crate::codec) fn is_marked_in_vain(&self) -> bool {
-        self.evolution.is_marked && self.traceable.is_some() && self.traced().is_none()
+        self.evolution.is_marked && self.may_have_layout() && self.traced().is_none()
     }
 
     /// Returns the evolving registration of an older version, whose encoding knows only the type.
@@ -226,7 +250,7 @@ impl Descriptor {
             layout_hash: traced.map(Traced::hash),
             layout_text: traced.map(Traced::text),
             is_marked: self.evolution.is_marked
-                && (has_names(self.codec) || self.traceable.is_some()),
+                && (has_names(self.codec) || self.may_have_layout()),
             is_exact: traced.is_some(),
             basic_layout: traced.and_then(Traced::basic),
         }

@@ -11,6 +11,9 @@
 //! layout hash contradicts it. Otherwise the value is decoded as it is, or refused if it is a
 //! stored or shared value of a type with `evolve`.
 //!
+//! A Postcard value has a layout only between nodes. The value is never converted, but refused
+//! unless its bytes can be decoded as they are.
+//!
 //! A value without the word `!exact` keeps the reading of plain bincode in some cases where a newer
 //! value is refused. `docs/reference/messages.md` lists those cases under "Values from earlier
 //! builds".
@@ -22,7 +25,7 @@ use super::descriptor::{Descriptor, has_names};
 use super::words::{Written, parse};
 use crate::codec::layout::{Matching, OpaqueParts, Policy, Rules, Traced, UnknownFields};
 use crate::codec::shape::Shape;
-use crate::codec::{CodecRegistry, DecodeError, FRAMED, MADE};
+use crate::codec::{CodecFault, CodecRegistry, DecodeError, FRAMED, MADE};
 
 /// The types with which this program reads a value.
 #[derive(Debug, Clone, Copy)]
@@ -85,7 +88,8 @@ impl<'a> LocalTypes<'a> {
     /// Returns `DecodeError` if no value of the format can be read.
     pub fn plan(&self, format: &str, usage: Usage) -> Result<Option<Conversion>, DecodeError> {
         let conversion = self.plan_layouts(format, usage)?;
-        let fields = FieldCheck::new(*self, format, usage).and_then(FieldCheck::before_decoding);
+        let fields =
+            FieldCheck::new(*self, format, usage).and_then(|it| it.before_decoding(format));
         Ok(Conversion::checking(conversion, fields))
     }
 
@@ -110,6 +114,7 @@ impl<'a> LocalTypes<'a> {
                 self.check_schema(written, usage, has_names && !is_snapshot)?;
             }
         }
+        parse(format).try_for_each(|written| self.compare_postcard(written))?;
         Conversion::new(self.parts(format, &manifests, usage), shape, value.codec == FRAMED)
     }
 
@@ -178,6 +183,21 @@ impl<'a> LocalTypes<'a> {
         }
         let wire_name = format!("{}:{}", written.codec, written.manifest);
         Err(DecodeError::SchemaMismatch { wire_name, stored, here })
+    }
+
+    /// Fails if the layouts of a Postcard type show that this build would misread a value.
+    fn compare_postcard(&self, written: Written<'_>) -> Result<(), DecodeError> {
+        let Some(hash) = written.layout_hash.filter(|_| written.codec != BINCODE) else {
+            return Ok(());
+        };
+        let Some(local) = self.find(written.codec, written.manifest) else { return Ok(()) };
+        let is_read = |traced: &Traced| {
+            traced.hash() == hash || written.layout_text.is_some_and(|it| traced.reads_in_place(it))
+        };
+        if local.compared_layout().is_none_or(is_read) {
+            return Ok(());
+        }
+        Err(local.error(CodecFault::Decode(OTHER_POSITIONS.to_owned())).into())
     }
 
     fn find(&self, codec: &str, manifest: &str) -> Option<Descriptor> {
@@ -329,6 +349,8 @@ fn writer_layout<'a>(
 const BINCODE: &str = "bincode";
 const NO_LAYOUT: &str = "the value was stored without a layout, which `evolve` needs; add `earlier \
     = \"…\"` with the format that `verify` or `codec::stored_format` gives for the unchanged type";
+const OTHER_POSITIONS: &str = "the writer's type has other fields or variants, or has them in \
+    another order; give the changed type a new version, or add an alias if only a name has changed";
 const NO_TEXT: &str = "the writer has another layout, whose text is missing; add `earlier = \"…\"` \
     with the format that `codec::stored_format` gives in the writer's build";
 const INVALID_EARLIER: &str = "`earlier` contains no valid layout; paste the whole format that \

@@ -6,6 +6,8 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 
+use super::keys::report_dropped;
+
 /// What a type has ignored.
 pub(in crate::codec) struct Ignored {
     /// The paths of the fields, such as `lines.discount`.
@@ -52,6 +54,7 @@ pub(super) fn report_buffered() {
 #[inline]
 pub(super) fn report_variant(name: &[u8], variants: &[&str]) {
     if !variants.is_empty() && !variants.iter().any(|variant| variant.as_bytes() == name) {
+        report_dropped();
         report_buffered();
     }
 }
@@ -67,6 +70,7 @@ pub(super) fn report_name(name: &[u8], levels_left: usize) {
 /// Reports that the type ignores a value. `levels_left` is the nesting that is still allowed.
 #[inline]
 pub(super) fn report_ignored(levels_left: usize) {
+    report_dropped();
     HAS_SKIPPED.set(true);
     if IS_WATCHING.get() {
         WATCH.with_borrow_mut(|watch| watch.ignore(levels_left));

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use super::{Layout, MAX_DEPTH, Member, Node, NodeId, Scalar};
+use super::{Layout, MAX_DEPTH, Member, Node, NodeId, ROOT, Scalar, Traced, UNIT};
 
 /// What a comparison may assume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,6 +56,8 @@ pub(super) struct Comparison<'a> {
     pub(super) writer: &'a Layout,
     pub(super) reader: &'a Layout,
     rules: Rules,
+    /// The reader's enums with `#[serde(other)]`, if appended variants are left to the decoder.
+    catch_alls: Option<&'a BTreeMap<NodeId, usize>>,
     /// The pairs of the writer's and the reader's nodes that are known to have the same encoding.
     alike: BTreeSet<(NodeId, NodeId)>,
     work_left: usize,
@@ -73,10 +75,21 @@ struct Flattened<'a> {
     groups: BTreeMap<(usize, usize), &'a Member>,
 }
 
+impl Traced {
+    /// Returns whether the type's plain decoder never misreads a value of the writer's layout.
+    pub(in crate::codec) fn reads_in_place(&self, writer: &str) -> bool {
+        let Some(writer) = Layout::parse(writer) else { return false };
+        let rules = Rules { matching: Matching::Regrouping, opaque: OpaqueParts::Unknown };
+        let mut comparison = Comparison::new(&writer, &self.layout, rules);
+        comparison.catch_alls = Some(&self.catch_alls);
+        comparison.is_alike(ROOT, ROOT).unwrap_or(false)
+    }
+}
+
 impl<'a> Comparison<'a> {
     pub(super) fn new(writer: &'a Layout, reader: &'a Layout, rules: Rules) -> Self {
         let work_left = WORK_PER_ITEM * (writer.size() + reader.size());
-        Self { writer, reader, rules, alike: BTreeSet::new(), work_left }
+        Self { writer, reader, rules, catch_alls: None, alike: BTreeSet::new(), work_left }
     }
 
     fn charge(&mut self, work: usize) -> Result<(), TooComplex> {
@@ -189,13 +202,33 @@ impl<'a> Comparison<'a> {
             {
                 Some(by_position())
             }
-            // If the writer has more variants, a conversion gives the better error.
-            (Node::Enum(from), Node::Enum(to)) => self.have_stayed(from, to)?.then(by_position),
+            (Node::Enum(from), Node::Enum(to)) => {
+                let variants = self.compared_variants(from, to.len(), reader);
+                self.have_stayed(variants, to)?.then(by_position)
+            }
             _ if is_lenient && (is_product(from) || is_product(to)) => {
                 self.leaf_pairs(&[writer], &[reader])?
             }
             _ => None,
         })
+    }
+
+    /// Returns the writer's variants that need a counterpart in the reader's enum `reader`, which
+    /// has `count` variants. If a conversion is possible, it gives a better error than the decoder.
+    fn compared_variants(
+        &self,
+        writer: &'a [Member],
+        count: usize,
+        reader: NodeId,
+    ) -> &'a [Member] {
+        let Some(catch_alls) = self.catch_alls else { return writer };
+        let Some((shared, appended)) = writer.split_at_checked(count) else { return writer };
+        // `#[serde(other)]` takes an appended variant, but leaves its content unread.
+        let has_content = |variant: &Member| *self.writer.node(variant.node) != UNIT;
+        if catch_alls.contains_key(&reader) && appended.iter().any(has_content) {
+            return writer;
+        }
+        shared
     }
 
     fn have_stayed(

@@ -229,7 +229,7 @@ fn forms_of<M: RemoteMessage>(message: &M) -> Result<Vec<Payload>, CodecError> {
     for encoding in encodings() {
         let mut bytes = Vec::new();
         match encode_checked(encoding, message, &mut bytes) {
-            Ok(()) => forms.push((encoding.descriptor().format(), bytes).into()),
+            Ok(()) => forms.push((encoding.descriptor().sent_format(), bytes).into()),
             Err(error) if forms.is_empty() => return Err(error),
             Err(_) => {}
         }

@@ -93,7 +93,7 @@ impl Formats {
         // Tracing runs the type's code, so it must not hold the lock.
         format::descriptor::<M>();
         let encodings = M::ENCODINGS.iter().copied().flatten();
-        let formats = Self(encodings.map(|encoding| encoding.descriptor().format()).collect());
+        let formats = Self(encodings.map(|encoding| encoding.descriptor().sent_format()).collect());
         CACHE.write().entry(TypeId::of::<M>()).or_insert_with(|| Box::leak(Box::new(formats)))
     }
 
