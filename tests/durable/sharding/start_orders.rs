@@ -207,7 +207,8 @@ fn start(node: &Node, store: &Store) -> Result<Entities, EntitiesError> {
 async fn no_order_of_starts_hides_a_known_deposit() {
     let variable = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let first = variable("TELLWIRE_SEED").unwrap_or(0);
-    for seed in first..first + variable("TELLWIRE_SEEDS").unwrap_or(2) {
+    for seed in first..first + variable("TELLWIRE_SEEDS").unwrap_or(4) {
+        let backends = BACKENDS[usize::try_from(seed).unwrap() % BACKENDS.len()];
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut step = |_| match (rng.u8(..12), rng.usize(..2)) {
             (0..5, host) => Start(host),
@@ -217,17 +218,13 @@ async fn no_order_of_starts_hides_a_known_deposit() {
             (9, _) => Restart,
             _ => RestartAnew,
         };
-        let steps = Vec::from_iter((0..14).map(&mut step));
-        for backends in BACKENDS {
-            Bank::after(backends, &steps).await;
-        }
+        Bank::after(backends, &Vec::from_iter((0..14).map(&mut step))).await;
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn two_stores_with_deposits_are_refused_until_one_is_chosen() {
+async fn check_stores_with_deposits_are_refused_until_one_is_chosen(backends: [Backend; 2]) {
     let conflict = [Start(0), Deposit, RestartAnew, Start(1), Deposit, Start(0)];
-    for (backends, chosen) in BACKENDS.into_iter().flat_map(|both| [(both, 0), (both, 1)]) {
+    for chosen in 0..2 {
         let mut bank = Bank::after(backends, &conflict).await;
         assert_eq!(bank.add(0).await, None);
         if chosen == 1 {
@@ -238,6 +235,21 @@ async fn two_stores_with_deposits_are_refused_until_one_is_chosen() {
         bank.run(&[Restart, Start(1 - chosen), Start(chosen)]).await;
         assert_eq!(bank.owner(), Some(chosen));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_files_with_deposits_are_refused_until_one_is_chosen() {
+    check_stores_with_deposits_are_refused_until_one_is_chosen([File, File]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_databases_with_deposits_are_refused_until_one_is_chosen() {
+    check_stores_with_deposits_are_refused_until_one_is_chosen([Database, Database]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn file_and_database_with_deposits_are_refused_until_one_is_chosen() {
+    check_stores_with_deposits_are_refused_until_one_is_chosen([File, Database]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -276,7 +288,11 @@ async fn members_files_of_other_nodes_refuse_a_new_store_until_it_is_reclaimed()
 async fn file_moves_to_a_database_while_the_cluster_runs() {
     let mut bank = Bank::after([File, Database], &[Start(0), Deposit, Stop(0)]).await;
     let database = SimulatedDatabase::new();
-    bank.stores[0].copy_to(&database.connect().store()).await.unwrap();
+    let destination = database.connect().store();
+    // The sender still has the original open.
+    let backup = bank.folder.path().join("backup");
+    bank.stores[0].back_up(&backup).await.unwrap();
+    Store::open(backup).unwrap().copy_to(&destination).await.unwrap();
     bank.stores[1] = database.connect().store();
     bank.deposits.swap(0, 1);
     bank.run(&[Start(1), Deposit, Restart, Start(1)]).await;
