@@ -39,8 +39,19 @@ pub(crate) fn decode_message<M: RemoteMessage>(
     wire_name: &str,
     bytes: &[u8],
 ) -> Result<M, DecodeError> {
+    check_decoding(found, wire_name, bytes, || decode_reply(found, wire_name, bytes))
+}
+
+/// Runs `decode` for a message, and refuses a renamed field.
+#[inline]
+pub(crate) fn check_decoding<M: RemoteMessage>(
+    found: Option<&'static CodecEntry>,
+    wire_name: &str,
+    bytes: &[u8],
+    decode: impl FnOnce() -> Result<M, DecodeError>,
+) -> Result<M, DecodeError> {
     take_dropped();
-    let message = decode_reply(found, wire_name, bytes);
+    let message = decode();
     if message.is_ok() && take_dropped() {
         if let Some(check) = FieldCheck::of_message(descriptor::<M>(), found, wire_name) {
             check.apply(bytes)?;

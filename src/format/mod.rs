@@ -19,7 +19,7 @@ use parking_lot::RwLock;
 pub(crate) use self::description::{Described, Description};
 #[cfg(any(feature = "entities", feature = "store"))]
 pub(crate) use self::dropped::decode_watching;
-pub(crate) use self::dropped::{MessageCheck, decode_message};
+pub(crate) use self::dropped::{MessageCheck, check_decoding, decode_message};
 pub(crate) use self::interned::{Interned, Supplier};
 #[cfg(feature = "entities")]
 pub(crate) use self::state::{State, check_encoded, decode_state, encode_state};

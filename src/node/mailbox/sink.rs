@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::address::{Address, UniqueAddress};
 use crate::codec::{CodecEntry, CodecFault, DecodeError, RemoteMessage};
 use crate::event::{Reason, SchemaMismatch, brief};
-use crate::format::decode_message;
+use crate::format::check_decoding;
 use crate::node::mailbox::directory::Directory;
 use crate::node::peer::reply_to::ReplyTo;
 use crate::path::ActorPath;
@@ -188,7 +188,9 @@ impl InboundTell<'_> {
         let Self { target, wire_name, payload, .. } = *self;
         let codec = self.arrival.codec(target, wire_name).or_else(|| M::ENTRY(wire_name));
         let unknown = || DecodeError::Unknown { wire_name: brief(wire_name, MAX_NAME_BYTES) };
-        decode_message(Some(codec.ok_or_else(unknown)?), wire_name, payload)
+        check_decoding(codec, wire_name, payload, || {
+            Ok(codec.ok_or_else(unknown)?.decode(payload)?)
+        })
     }
 }
 

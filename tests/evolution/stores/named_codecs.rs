@@ -253,8 +253,9 @@ async fn fold_that_skips_a_field_stores_no_snapshot_even_without_evolve() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn message_with_a_renamed_field_is_refused_if_either_build_evolves() {
+async fn message_with_a_renamed_field_is_refused() {
     for [told, asked, replied] in [
+        send::<Plain, Renamed>(order()).await,
         send::<Plain, MarkedRenamed>(order()).await,
         send::<Marked, Renamed>(order()).await,
         send::<Vec<Plain>, Vec<MarkedRenamed>>(json!([order()])).await,
@@ -267,15 +268,12 @@ async fn message_with_a_renamed_field_is_refused_if_either_build_evolves() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn message_with_an_alias_an_added_field_or_no_evolve_is_read() {
+async fn message_with_an_alias_or_an_added_field_is_read() {
     for read in send::<Plain, Aliased>(order()).await {
         assert_eq!(read.unwrap()["remark"], "gift");
     }
     for read in send::<Added, Marked>(order_with("points", 70)).await {
         assert_eq!(read, Ok(order()));
-    }
-    for read in send::<Plain, Renamed>(order()).await {
-        assert_eq!(read.unwrap()["remark"], Value::Null);
     }
 }
 

@@ -3,11 +3,11 @@
 //! The guard cannot see what serde drops inside a tagged enum or under `flatten`. It therefore
 //! hashes the buffered keys in their order, with the end of each record. The decoded value is then
 //! serialized into the same hash, without an output. If the hashes are equal, the value has every
-//! key of the input, and a message needs no [check of its fields](crate::codec::format::FieldCheck).
+//! key of the input, and a message needs no check of its fields.
 //!
-//! A struct or enum that is not buffered reports its ignored fields, so its keys are not hashed. The
-//! serializer recognizes such a type by its name. A wrong guess makes the hashes differ, and so does
-//! another order of the keys, as in a buffered `HashMap`. Both only cost the check.
+//! A struct or enum that is not buffered reports its ignored fields, so its keys are not hashed.
+//! The serializer recognizes such a type by its name. A wrong guess makes the hashes differ, and so
+//! does another order of the keys, as in a buffered `HashMap`. Both only cost the check.
 
 mod written;
 
