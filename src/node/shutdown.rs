@@ -247,6 +247,7 @@ impl Shutdown {
 
     fn is_idle(&self, core: &Core) -> bool {
         core.directory.is_idle(self.requester)
+            && core.tasks.pipes.is_empty()
             && core.peers.local().outbox.is_drained()
             && core.peers.unanswered() <= self.callers(core)
     }

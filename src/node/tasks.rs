@@ -42,6 +42,8 @@ pub(crate) struct Tasks {
     /// The tells that were buffered before the first contact with the cluster. A shutdown waits for
     /// them before anything else.
     pub(crate) first_tells: TaskTracker,
+    /// Has a token for each actor with pending pipes, for which a graceful shutdown waits.
+    pub(crate) pipes: TaskTracker,
     others: TaskTracker,
     decoders: Arc<Decoders>,
     pub(crate) runtime: Handle,
@@ -64,6 +66,7 @@ impl Tasks {
             final_writes: TaskTracker::new(),
             lease_releases: TaskTracker::new(),
             first_tells: TaskTracker::new(),
+            pipes: TaskTracker::new(),
             others: TaskTracker::new(),
             decoders: Arc::new(Decoders::new()),
             runtime,

@@ -2,14 +2,14 @@
 
 mod lifecycle;
 
-use std::any::TypeId;
 use std::fmt;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use super::handle::Control;
+use super::own::Own;
 use super::restart::RestartOn;
 use super::span::HandlingSpan;
-use super::timers::Timers;
 use crate::codec::RemoteMessage;
 #[cfg(feature = "entities")]
 use crate::event::Reason;
@@ -28,8 +28,8 @@ use crate::time::system_time;
 /// actor. If the handler of an ask returns without replying or calling
 /// [`take_reply`](Self::take_reply), the ask fails at once instead of timing out.
 ///
-/// To send an error message to the caller, use [`fail`](Self::fail). An error that the closure of
-/// an ordinary actor returns is logged on this node, and is not sent to the caller.
+/// To send an error message to the caller, return an error from the handler, or use
+/// [`fail`](Self::fail).
 ///
 /// In an entity with a state or a store, each message is handled in a *turn*, which is committed or
 /// rolled back as a whole. Whatever the handler sends through the context waits for the commit.
@@ -91,10 +91,10 @@ pub struct Context {
     /// The trace context with which the current message was sent.
     #[cfg(feature = "otel")]
     trace: crate::trace::Trace,
-    /// The message types that an ordinary actor accepts.
-    pub(super) accepted: Box<[TypeId]>,
-    /// The timers of an ordinary actor.
-    pub(super) timers: Timers,
+    /// The state that an ordinary actor shares with its handles, or `None` in an entity.
+    pub(super) control: Option<Arc<Control>>,
+    /// The timers and the pipes of an ordinary actor, if it has used any since it last started.
+    pub(super) own: Option<Box<Own>>,
     /// The entity that handles the message, if the actor is an entity.
     #[cfg(feature = "entities")]
     pub(super) entity: Option<super::EntityId>,
@@ -146,8 +146,8 @@ impl Context {
             span: HandlingSpan::none(),
             #[cfg(feature = "otel")]
             trace: crate::trace::Trace::default(),
-            accepted: Box::default(),
-            timers: Timers::default(),
+            control: None,
+            own: None,
             #[cfg(feature = "entities")]
             entity: None,
             #[cfg(feature = "entities")]
@@ -256,9 +256,8 @@ impl Context {
     /// Fails the current ask with an error message. Sends nothing if the message is a tell or has
     /// already been answered.
     ///
-    /// The caller receives [`AskError::ActorFailed`] with the message. If the closure of an
-    /// ordinary actor returns an error instead, the error appears only in this node's log, and the
-    /// caller learns only that there is no reply.
+    /// The caller receives [`AskError::ActorFailed`] with the message, as if the handler had
+    /// returned it as an error.
     ///
     /// A journal record, a reminder or a post counts as failed, and is delivered again. The turn of
     /// an entity is rolled back, as if its handler had returned the error. To keep a change and

@@ -1,11 +1,11 @@
-//! The errors and limits of timers, reminders, posts, events and rows.
+//! The errors and limits of timers, pipes, reminders, posts, events and rows.
 
 use crate::codec::{CodecError, DecodeError, RemoteMessage};
 use crate::event::OneLine;
 use crate::node::core::Core;
 
-/// The error returned when a handler cannot start a timer, stage an effect, or read an outcome or a
-/// row.
+/// The error returned when a handler cannot start a timer or a pipe, stage an effect, or read an
+/// outcome or a row.
 ///
 /// A call that fails has no effect. The handler may continue, and its other effects still apply,
 /// except after [`RowRead`](Self::RowRead) and [`Forgotten`](Self::Forgotten).
@@ -74,6 +74,19 @@ pub enum EffectError {
         /// The maximum number.
         limit: usize,
     },
+    /// The actor already has as many pending pipes as its mailbox has capacity.
+    #[error("too many pending pipes (limit {limit}, set by `inbound.mailbox_capacity`)")]
+    TooManyPipes {
+        /// The maximum number of piped futures whose output has not been handled.
+        limit: usize,
+    },
+    /// An entity has started a pipe, or a timer with a local message. Neither could move with the
+    /// entity to another node.
+    #[error(
+        "an entity cannot use pipes or local messages; run the work as a task, and give timers a \
+         registered message"
+    )]
+    InEntity,
     /// The message could not be encoded.
     #[error(transparent)]
     Encode(#[from] CodecError),

@@ -7,8 +7,8 @@ use super::{Actor, Context, Outcome};
 
 /// An actor whose handler returns a `Result`, so that it can use the `?` operator.
 ///
-/// Wrap the actor in [`Fallible`] to spawn it. An error is treated like the error of a closure: the
-/// node logs it, and the actor continues with the next message.
+/// Wrap the actor in [`Fallible`] to spawn it. An error fails an ask with its text, and is logged
+/// for any other message. The actor continues with the next message.
 ///
 /// # Examples
 ///

@@ -4,6 +4,7 @@
 //! For more features, use your own actors, which only need to provide a
 //! [`Mailbox`](crate::node::Mailbox).
 
+mod children;
 mod context;
 pub(crate) mod effect_error;
 #[cfg(feature = "entities")]
@@ -11,6 +12,9 @@ pub(crate) mod entity;
 mod fallible;
 #[cfg(feature = "entities")]
 pub(crate) mod forgotten;
+mod handle;
+mod own;
+mod pipes;
 mod protocol;
 mod restart;
 mod span;
@@ -22,17 +26,21 @@ pub(crate) mod timers;
 use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+use self::children::Parent;
 pub use self::context::{Context, ReplyError};
 pub use self::effect_error::EffectError;
 #[cfg(feature = "entities")]
 pub use self::entity::EntityId;
 pub use self::fallible::{Fallible, TryActor};
-pub use self::protocol::{Accepts, Call, Protocol, Responder, Served, ServedBy};
+use self::handle::Control;
+pub use self::handle::LocalActor;
+pub use self::protocol::*;
 pub use self::restart::Restarting;
 use self::restart::Restarts;
 use self::task::{Task, Tick};
@@ -40,7 +48,6 @@ use self::timers::TimerDecoder;
 use crate::codec::RemoteMessage;
 use crate::node::core::Core;
 use crate::node::diagnostics::OverloadReports;
-use crate::node::gate::{Pass, PassSlot};
 use crate::node::mailbox::WhenFull;
 use crate::node::mailbox::access::Peers;
 use crate::node::mailbox::bounded::{Inbox, MailboxSender, bounded_with_bytes};
@@ -65,8 +72,11 @@ use crate::path::ActorPath;
 ///
 /// # Failures
 ///
-/// If a closure returns an error, the node logs the error and the actor continues. If a handler
-/// panics, the current ask fails with [`Reason::Panicked`](crate::event::Reason::Panicked). Unless
+/// If a handler returns an error, an ask fails with
+/// [`AskError::ActorFailed`](crate::node::AskError::ActorFailed) and the text of the error. For any
+/// other message, the node logs the error. The actor continues in both cases.
+///
+/// After a panic, the ask fails with [`Reason::Panicked`](crate::event::Reason::Panicked). Unless
 /// the actor [restarts](crate::Node::restarting), it then stops: the queued messages become dead
 /// letters, and the path is released.
 ///
@@ -127,6 +137,15 @@ pub trait Actor<M>: Send + 'static {
     /// Runs after the last message, when the actor is stopped or its node shuts down gracefully.
     /// For an entity, the hook also runs before passivation and before a move.
     ///
+    /// An actor stops in this order:
+    ///
+    /// 1. Its timers end, and its piped futures are dropped.
+    /// 2. Its [children](Context::serve) stop, each in this same order.
+    /// 3. This hook runs.
+    /// 4. Its path is released, and its queued messages become dead letters.
+    /// 5. Its state is dropped.
+    /// 6. [`LocalActor::stopped`] returns, and its watchers are notified.
+    ///
     /// The hook does not run after a panic, or when a shutdown runs out of time.
     fn on_stop(&mut self, cx: &mut Context) -> impl Future<Output = ()> + Send {
         _ = cx;
@@ -136,8 +155,7 @@ pub trait Actor<M>: Send + 'static {
 
 /// A value that an actor's closure can return: `()` or `Result<(), E>`.
 pub trait Outcome: Send {
-    /// Returns the error message for the log, or `None` on success. The affected message has
-    /// already been accounted for where the failure occurred.
+    /// Returns the text of the error, or `None` on success.
     fn failure(self) -> Option<String>;
 }
 
@@ -147,30 +165,6 @@ pub trait ActorFn<'a, M>: FnMut(M, &'a mut Context) -> Self::Future {
     type Outcome: Outcome;
     /// The future that the closure returns.
     type Future: Future<Output = Self::Outcome> + Send + 'a;
-}
-
-/// A handle to a spawned actor. Dropping the handle leaves the actor running.
-#[derive(Debug)]
-pub struct LocalActor {
-    path: ActorPath,
-    stop: Arc<StopSignal>,
-    stopped: CancellationToken,
-    /// A token that is cancelled when the adapted framework actor has started, or `None` if there
-    /// is no adapted actor.
-    started: Option<CancellationToken>,
-}
-
-/// The stop signal of an actor, which can be checked without a lock.
-#[derive(Debug)]
-struct StopSignal {
-    is_requested: AtomicBool,
-    requested: Notify,
-    /// Whether the actor stops because it, or the adapted framework actor, has panicked.
-    has_panicked: AtomicBool,
-    /// Interrupts the actor even in the middle of a message, as the shutdown of the node does.
-    interrupted: CancellationToken,
-    /// The pass of a singleton's actor, which runs only while the node has a lease.
-    pass: PassSlot,
 }
 
 /// A builder that collects the message types of an actor before the actor starts.
@@ -188,74 +182,7 @@ pub struct ActorBuilder<T, A> {
     when_full: WhenFull,
     allowed_peers: Option<Peers>,
     restarts: Option<Box<Restarts<A>>>,
-}
-
-impl LocalActor {
-    /// Returns the actor's full path, including the node's address.
-    #[must_use]
-    pub fn path(&self) -> &ActorPath {
-        &self.path
-    }
-
-    /// Stops the actor after its current message. Messages that remain in the mailbox become dead
-    /// letters.
-    pub fn stop(&self) {
-        self.stop.is_requested.store(true, Ordering::Release);
-        self.stop.requested.notify_one();
-    }
-
-    /// Lets the actor run only while the gate is open for `pass`.
-    pub(crate) fn require_pass(&self, pass: Pass) {
-        self.stop.pass.set(pass);
-    }
-
-    /// Stops the actor at its next await point. The current message becomes a dead letter too.
-    pub(crate) fn interrupt(&self) {
-        self.stop();
-        self.stop.interrupted.cancel();
-    }
-
-    /// Stops the actor because the adapted framework actor has panicked.
-    #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor", feature = "tower"))]
-    pub(crate) fn stop_after_panic(&self) {
-        self.stop.has_panicked.store(true, Ordering::Release);
-        self.stop();
-    }
-
-    /// Waits until the actor has stopped, for any reason.
-    ///
-    /// This method is cancel safe.
-    pub async fn stopped(&self) {
-        self.stopped.cancelled().await;
-    }
-
-    /// Waits until a stop is requested. The method also works after the actor has ended, for an
-    /// adapted actor that keeps running.
-    #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor", feature = "tower"))]
-    pub(crate) async fn stop_requested(&self) {
-        while !self.stop.is_requested.load(Ordering::Acquire) {
-            self.stop.requested.notified().await;
-        }
-    }
-
-    /// Returns a token that is cancelled when the actor has started, or `None` if the actor has
-    /// already started.
-    pub(crate) fn starting(&self) -> Option<CancellationToken> {
-        self.started.clone().filter(|started| !started.is_cancelled())
-    }
-
-    /// Returns another handle to the same actor. The new handle regards the actor as started and as
-    /// stopped when the respective token is cancelled.
-    #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor", feature = "tower"))]
-    pub(crate) fn with_lifecycle(
-        &self,
-        started: CancellationToken,
-        stopped: CancellationToken,
-    ) -> Self {
-        let path = self.path.clone();
-        let stop = Arc::clone(&self.stop);
-        Self { path, stop, stopped, started: Some(started) }
-    }
+    parent: Option<Parent>,
 }
 
 impl<T: Send + 'static, A: Actor<T>> ActorBuilder<T, A> {
@@ -275,6 +202,7 @@ impl<T: Send + 'static, A: Actor<T>> ActorBuilder<T, A> {
             when_full,
             allowed_peers,
             restarts: None,
+            parent: None,
         }
     }
 
@@ -288,6 +216,15 @@ impl<T: Send + 'static, A: Actor<T>> ActorBuilder<T, A> {
     pub(crate) fn accept_as<M: RemoteMessage>(mut self, convert: impl Convert<M, T>) -> Self {
         self.decoders.push(TimerDecoder::new(convert.clone()));
         self.acceptors.push(inbox_acceptor(self.mailbox.clone(), convert));
+        self
+    }
+
+    /// Adds an acceptor that delivers to the actor's mailbox.
+    pub(crate) fn accept_acceptor(
+        mut self,
+        make: impl FnOnce(MailboxSender<T>) -> Box<dyn Acceptor>,
+    ) -> Self {
+        self.acceptors.push(make(self.mailbox.clone()));
         self
     }
 
@@ -317,51 +254,58 @@ impl<T: Send + 'static, A: Actor<T>> ActorBuilder<T, A> {
     /// Returns `RegisterError` if the actor cannot be registered at its path. The actor is then not
     /// started.
     pub fn spawn(self) -> Result<LocalActor, RegisterError> {
-        let Self {
-            core,
-            path,
-            actor,
-            inbox,
-            mailbox,
-            acceptors,
-            decoders,
-            when_full,
-            allowed_peers,
-            restarts,
-        } = self;
-        drop(mailbox);
-        let path = path?;
-        let (registration, life) = core.register(&path, acceptors, when_full, allowed_peers)?;
-        let stop = Arc::new(StopSignal {
-            is_requested: AtomicBool::new(false),
-            requested: Notify::new(),
+        let Self { core, decoders, restarts, parent, .. } = self;
+        let mailbox = self.mailbox.into_weak();
+        let path = self.path?;
+        let predecessor = match &parent {
+            Some(parent) => parent.make_room(&core, &path)?,
+            None => None,
+        };
+        let (registration, life) =
+            core.register(&path, self.acceptors, self.when_full, self.allowed_peers)?;
+        let above = parent.as_ref().map_or(&core.tasks.interrupted, |it| &it.control.interrupted);
+        let control = Arc::new(Control {
+            is_stop_requested: AtomicBool::new(false),
+            stop_requested: Notify::new(),
             has_panicked: AtomicBool::new(false),
-            interrupted: core.tasks.interrupted.child_token(),
+            has_pipes: AtomicBool::new(false),
+            interrupted: above.child_token(),
             pass: core.gate.slot_for(path.local()),
+            registration,
+            mailbox,
+            accepted: decoders.iter().map(|decoder| decoder.message_type).collect(),
+            children: Mutex::new(None),
         });
         let stopped = CancellationToken::new();
-        let mut context = Context::new(Arc::clone(&core), path.clone(), registration.number);
-        context.accepted = decoders.iter().map(|decoder| decoder.message_type).collect();
+        let handle = LocalActor::new(path.clone(), Arc::clone(&control), stopped.clone());
+        let mut context = Context::new(Arc::clone(&core), path, handle.registration());
+        context.control = Some(Arc::clone(&control));
         context.restart_on = restarts.as_ref().map(|restarts| restarts.on).unwrap_or_default();
         let task = Task {
             context,
             decoders,
             tick: Tick::NotDue,
-            actor,
-            inbox,
+            actor: self.actor,
+            inbox: self.inbox,
             paused: Paused::new(),
             shedding: Shedding::default(),
             overload_reports: OverloadReports::default(),
             is_handling: false,
-            has_handled: false,
+            has_failures: false,
             restarts,
-            registration,
-            stop: Arc::clone(&stop),
-            _stopped: stopped.clone().drop_guard(),
+            control,
+            kinship: parent.map(|parent| Box::new(parent.adopt(&handle, predecessor))),
+            _stopped: stopped.drop_guard(),
             life,
         };
         core.tasks.spawn_actor(task.run());
-        Ok(LocalActor { path, stop, stopped, started: None })
+        Ok(handle)
+    }
+}
+
+impl<T, A> ActorBuilder<T, A> {
+    pub(crate) fn core(&self) -> &Arc<Core> {
+        &self.core
     }
 }
 
@@ -394,7 +338,7 @@ impl Outcome for () {
 
 impl<E: fmt::Display + Send> Outcome for Result<(), E> {
     fn failure(self) -> Option<String> {
-        self.err().map(|error| error.to_string())
+        self.err().map(|error| format!("{error:#}"))
     }
 }
 

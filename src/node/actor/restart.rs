@@ -3,12 +3,16 @@
 //!
 //! The task remains too, and so do the actor's queue, path, groups and watches.
 //!
-//! - The limit counts consecutive failures, so that rare failures never add up to stop a long-lived
-//!   actor.
+//! - The delay and the limit count the failures since the actor last succeeded with a message from
+//!   someone else, or ran for a minute without a failure. Rare failures thus never add up, and an
+//!   actor's own timer is no sign of health.
+//! - There is no delay after a failure in someone else's message. That message is not repeated, so
+//!   a delay would only stall the other senders.
 //! - An error from `on_start` restarts the actor even without `restart_on_error`, because the actor
 //!   has no started state with which to continue.
-//! - A stop or a shutdown during a restart delay ends the actor, and its queued messages become
-//!   dead letters. A shutdown thus never waits for an actor that may not start again.
+//! - A stop during a restart delay ends the actor, and its queued messages become dead letters. A
+//!   shutdown shortens the delay and drains the queue, but never waits for an actor whose start has
+//!   failed.
 //! - A singleton gets a new run instead of a restart. A fresh state with the old `run.number` would
 //!   repeat the values that the actor derives from that number.
 
@@ -43,6 +47,16 @@ pub(super) enum RestartOn {
     Error,
 }
 
+/// The place where an actor has failed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum FailedIn {
+    /// The factory or the start hook.
+    Start,
+    /// A timer, a pipe, or a tell from the actor or one of its descendants.
+    OwnMessage,
+    OtherMessage,
+}
+
 /// The restart policy of an actor, and its recent failures.
 pub(super) struct Restarts<A> {
     pub(super) on: RestartOn,
@@ -50,8 +64,10 @@ pub(super) struct Restarts<A> {
     pub(super) discard: fn(&mut A),
     backoff: Backoff,
     limit: Option<u32>,
-    /// The failures since the last handled message.
+    /// The failures since the actor was last healthy.
     failures: u32,
+    /// The time at which the start hook of the current state has succeeded.
+    running_since: Option<Instant>,
     last_restart: Option<Instant>,
 }
 
@@ -83,14 +99,18 @@ impl<T, A> ActorBuilder<T, Restarting<A>> {
     /// Sets the delays between consecutive restarts, which double from `first` up to `max`. The
     /// defaults are 10 ms and 1 s, and each delay is at least 1 ms.
     ///
-    /// The first restart after a handled message is always immediate.
+    /// A delay follows only a failure in the actor's start or in one of its own messages: a timer,
+    /// a pipe, or a tell from the actor or its children. The first of the failures that
+    /// [`max_restarts`](Self::max_restarts) counts has no delay.
     pub fn restart_delay(mut self, first: Duration, max: Duration) -> Self {
         self.restarts().backoff = Backoff::new(first.max(MIN_DELAY), max.max(MIN_DELAY));
         self
     }
 
     /// Stops the actor if it fails again after `count` consecutive restarts. Its watchers then get
-    /// `Cause::Panicked`. A message that is handled without a failure resets the count.
+    /// `Cause::Panicked`. The count is reset when the actor handles a message from someone else
+    /// without a failure, or runs for a minute without one. Timers, pipes, and tells from the actor
+    /// or its children do not reset the count.
     ///
     /// There is no limit by default, because a few bad messages from one peer would end the actor.
     pub fn max_restarts(mut self, count: u32) -> Self {
@@ -114,6 +134,7 @@ impl<T, A> ActorBuilder<T, Restarting<A>> {
                 backoff: Backoff::new(FIRST_DELAY, MAX_DELAY),
                 limit: None,
                 failures: 0,
+                running_since: None,
                 last_restart: None,
             })
         })
@@ -126,12 +147,26 @@ impl<T, A> ActorBuilder<T, Restarting<A>> {
 }
 
 impl<A> Restarts<A> {
+    pub(super) fn record_start(&mut self) {
+        self.running_since = Some(now());
+    }
+
+    /// Records that the actor has handled a message from someone else.
+    pub(super) fn record_success(&mut self) {
+        self.failures = 0;
+    }
+
     /// Counts a failure, and returns the delay before the restart, or `None` at the limit.
-    pub(super) fn next_delay(&mut self, has_handled: bool) -> Option<Duration> {
-        let earlier = if has_handled { 0 } else { self.failures };
+    pub(super) fn next_delay(&mut self, failed_in: FailedIn) -> Option<Duration> {
+        let has_lasted =
+            self.running_since.take().is_some_and(|since| now() >= since + HEALTHY_RUN);
+        let earlier = if has_lasted { 0 } else { self.failures };
         self.failures = earlier.saturating_add(1);
         if self.limit.is_some_and(|limit| earlier >= limit) {
             return None;
+        }
+        if failed_in == FailedIn::OtherMessage {
+            return Some(if earlier < MAX_UNDELAYED { Duration::ZERO } else { MIN_DELAY });
         }
         Some(earlier.checked_sub(1).map_or(Duration::ZERO, |step| self.backoff.delay_after(step)))
     }
@@ -157,9 +192,15 @@ impl<A> Restarts<A> {
 
 debug_by!(Restarting<A>, |restarting| is_running: restarting.actor.is_some());
 
-const FIRST_DELAY: Duration = Duration::from_millis(10);
+pub(super) const FIRST_DELAY: Duration = Duration::from_millis(10);
 const MAX_DELAY: Duration = Duration::from_secs(1);
 /// The shortest delay, which keeps a failing start hook from occupying a thread.
 const MIN_DELAY: Duration = Duration::from_millis(1);
+/// The time without a failure after which earlier failures no longer count.
+const HEALTHY_RUN: Duration = Duration::from_secs(60);
+/// The number of consecutive failures after which every restart takes `MIN_DELAY`. A tell that
+/// names no sender may come from the actor's own start hook, and such a loop must not occupy a
+/// thread.
+const MAX_UNDELAYED: u32 = 1_000;
 /// The time within which a second restart raises a diagnostic.
 const REPEAT_WINDOW: Duration = Duration::from_secs(60);

@@ -1,26 +1,26 @@
 //! The message loop of a built-in actor.
 
-use std::mem;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+mod life;
+
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tokio_util::sync::DropGuard;
 
+use super::children::Kinship;
+use super::handle::Control;
+use super::own::OwnMessage;
 use super::restart::Restarts;
-use super::timers::{TimerDecoder, Timers};
-use super::{Actor, Context, StopSignal};
-use crate::event::{DeadLetter, NodeEvent, Reason};
-use crate::node::clock::sleep_until;
+use super::timers::TimerDecoder;
+use super::{Actor, Context};
+use crate::event::Reason;
 use crate::node::diagnostics::OverloadReports;
 use crate::node::mailbox::bounded::Inbox;
-use crate::node::mailbox::directory::{MessageOrigin, RegistrationGuard, RegistrationState};
+use crate::node::mailbox::directory::RegistrationGuard;
 use crate::node::mailbox::paused::Paused;
-use crate::node::mailbox::sink::DeliverError;
 use crate::node::mailbox::{Delivery, Envelope};
 use crate::node::peer::reply_to::shedding::{Shedding, Verdict};
-use crate::node::schedule::cancellation::cancelled;
 use crate::node::schedule::coop_budget::{CoopBudget, track_pending};
 use crate::node::schedule::panics::panics;
 
@@ -37,119 +37,38 @@ pub(super) struct Task<T, A> {
     pub(super) tick: Tick,
     /// Whether a handler is currently running.
     pub(super) is_handling: bool,
-    /// Whether a handler has succeeded since the last failure.
-    pub(super) has_handled: bool,
+    /// Whether failures count towards the next restart.
+    pub(super) has_failures: bool,
     pub(super) restarts: Option<Box<Restarts<A>>>,
-    pub(super) registration: Arc<RegistrationState>,
-    pub(super) stop: Arc<StopSignal>,
+    pub(super) control: Arc<Control>,
+    /// Present if the actor is a child.
+    pub(super) kinship: Option<Box<Kinship>>,
     /// Signals `LocalActor::stopped`, regardless of how the task ends.
     pub(super) _stopped: DropGuard,
     /// Dropped last, so that watchers are notified only after all messages that the actor has sent.
     pub(super) life: Arc<RegistrationGuard>,
 }
 
-/// Whether a timer comes next. Ticks alternate with messages, so that neither starves the other.
+/// Whether the message of a timer or a pipe comes next. These messages alternate with those of the
+/// mailbox, so that neither kind starves the other.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Tick {
     NotDue,
     Due,
-    /// A tick has been handled. The mailbox comes next, even if another timer is due.
-    Handled,
+    /// The current message is from a timer or a pipe. The mailbox comes next, even if more are due.
+    Taken,
+    /// A pipe or a timer has panicked instead of yielding a message.
+    Panicked,
 }
 
 impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
-    pub(super) async fn run(mut self) {
-        self.registration.record_task();
-        let stop = Arc::clone(&self.stop);
-        let gate = Arc::clone(&self.context.core.gate);
-        let has_panicked = {
-            let living = pin!(self.live());
-            let living = pin!(panics(living));
-            let interrupted = cancelled(&stop.interrupted);
-            // An actor that is interrupted before its first poll never starts.
-            let may_start = !stop.interrupted.is_cancelled();
-            tokio::select! { biased;
-                has_panicked = gate.guard(|| stop.pass.get(), living), if may_start => {
-                    Some(has_panicked)
-                }
-                () = interrupted => None,
-            }
-        };
-        match has_panicked {
-            // A handler can panic before it returns its future.
-            Some(true) => {
-                self.is_handling = false;
-                self.report_panic();
-                self.end_after_failure(true);
-            }
-            Some(false) => {}
-            None => tracing::trace!(path = %self.context.path, "actor interrupted by the node"),
-        }
-        self.shut_down();
-    }
-
-    /// Runs the start hook, the messages and the stop hook, and starts over after each restart.
-    async fn live(&mut self) {
-        loop {
-            let starting = async { self.actor.on_start(&mut self.context).await };
-            let mut has_panicked = panics(pin!(starting)).await;
-            let has_started = !has_panicked && !self.context.has_failed;
-            if has_started {
-                has_panicked = self.serve().await;
-            }
-            if has_panicked {
-                self.report_panic();
-            } else if !self.context.has_failed {
-                break;
-            }
-            if !Box::pin(self.restart(has_started)).await {
-                return self.end_after_failure(has_panicked);
-            }
-        }
-        if !self.context.is_unhandled {
-            self.context.run_stop_hook(&mut self.actor).await;
-        }
-    }
-
-    /// Discards a failed actor, and waits for its next start. Returns `false` if the actor stops.
-    async fn restart(&mut self, has_started: bool) -> bool {
-        // An unregistered actor goes on only while it works through its queue. A singleton gets a
-        // new run instead of a restart, because a new state must not reuse a run number.
-        let is_wanted = has_started || self.registration.is_open_to(MessageOrigin::ThisNode);
-        let may_restart = is_wanted && !self.is_stopping() && self.stop.pass.get().is_none();
-        let Some(restarts) = self.restarts.as_mut().filter(|_| may_restart) else { return false };
-        let Some(delay) = restarts.next_delay(mem::take(&mut self.has_handled)) else {
-            return false;
-        };
-        // The panic hook has reported a destructor that panics, and the state is gone either way.
-        drop(catch_unwind(AssertUnwindSafe(|| (restarts.discard)(&mut self.actor))));
-        self.context.reset();
-        self.tick = Tick::NotDue;
-        // A start hook that fails must not be blamed on the sender of the previous message.
-        self.inbox.take_source_of_last();
-        if delay.is_zero() {
-            tokio::task::yield_now().await;
-        } else {
-            tokio::select! { biased;
-                () = self.stop.requested.notified() => return false,
-                () = self.context.core.directory.closed_to_peers() => return false,
-                () = tokio::time::sleep(delay) => {}
-            }
-        }
-        let may_start = !self.stop.is_requested.load(Ordering::Acquire);
-        if may_start {
-            restarts.report(&self.context);
-        }
-        may_start
-    }
-
     /// Handles messages until the actor stops or fails, or its mailbox is closed. Returns whether
     /// the actor has panicked.
     async fn serve(&mut self) -> bool {
         let mut budget = CoopBudget::default();
         while !self.is_stopping() {
             // A single poll can handle many messages, and the lease can expire in between.
-            if self.stop.pass.get().is_some_and(|pass| !self.context.core.gate.is_open(pass)) {
+            if self.control.pass.get().is_some_and(|pass| !self.context.core.gate.is_open(pass)) {
                 tokio::task::yield_now().await;
                 continue;
             }
@@ -188,47 +107,70 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
                 if self.context.has_failed {
                     break;
                 }
-                self.has_handled = true;
+                if self.has_failures {
+                    self.record_success();
+                }
             }
             if budget.consume() {
                 tokio::task::yield_now().await;
                 budget = CoopBudget::default();
             }
-            if !self.context.timers.is_empty() {
-                self.check_timers();
+            if self.context.own.is_some() && self.check_own() {
+                return true;
             }
         }
         false
     }
 
     #[cold]
-    fn check_timers(&mut self) {
-        let is_due = self.tick != Tick::Handled && self.context.timers.is_due();
-        self.tick = if is_due { Tick::Due } else { Tick::NotDue };
+    fn record_success(&mut self) {
+        self.has_failures = self.is_own_message();
+        if let Some(restarts) = self.restarts.as_mut().filter(|_| !self.has_failures) {
+            restarts.record_success();
+        }
     }
 
-    /// Takes the message of a due timer, if there still is one.
+    /// Returns whether the current message is from a timer, a pipe, this actor or a descendant.
+    fn is_own_message(&self) -> bool {
+        matches!(self.tick, Tick::Taken | Tick::Panicked) || self.context.is_sender_own()
+    }
+
+    /// Decides whether a timer or a pipe comes next. Returns whether one of them has panicked.
+    #[cold]
+    fn check_own(&mut self) -> bool {
+        let Some(own) = &mut self.context.own else { return false };
+        own.finish_message();
+        self.tick = match self.tick {
+            Tick::Panicked => return true,
+            Tick::NotDue | Tick::Due if own.is_due() => Tick::Due,
+            Tick::NotDue | Tick::Due | Tick::Taken => Tick::NotDue,
+        };
+        false
+    }
+
+    /// Takes the message of a timer or a pipe, if one is still due.
     #[cold]
     #[inline(never)]
     fn pop_tick(&mut self, message: &mut Option<T>) -> Envelope {
-        self.tick = Tick::Handled;
+        self.tick = Tick::Taken;
         // A tick that fails must not be blamed on the sender of the previous message.
         self.inbox.take_source_of_last();
-        let Context { core, timers, path, .. } = &mut self.context;
-        if core.is_finishing() {
-            *timers = Timers::default();
-        }
-        let Some(tick) = timers.pop_due(&core.clock) else { return Envelope::default() };
-        let decoder =
-            self.decoders.iter().find(|decoder| decoder.message_type == tick.message_type);
-        *message = decoder.and_then(|decoder| decoder.decode(&tick));
-        if message.is_none() {
-            core.observers.dead_letter(Reason::Undecodable, 1, || {
-                let mut letter = DeadLetter::new(Reason::Undecodable);
-                letter.target = Some(path.clone());
-                letter.detail = Some("the message of a timer cannot be decoded".to_owned());
-                letter
-            });
+        let cx = &mut self.context;
+        match cx.own.as_mut().and_then(|own| own.pop(&cx.core)) {
+            Some(OwnMessage::Value(value)) => *message = value.downcast().ok().map(|value| *value),
+            Some(OwnMessage::Encoded(tick)) => {
+                let mut decoders = self.decoders.iter();
+                let decoder = decoders.find(|decoder| decoder.message_type == tick.message_type);
+                *message = decoder.and_then(|decoder| decoder.decode(&tick));
+                if message.is_none() {
+                    cx.report_lost(Reason::Undecodable, "the message of a timer cannot be decoded");
+                }
+            }
+            Some(OwnMessage::Panic) => {
+                cx.reset();
+                self.tick = Tick::Panicked;
+            }
+            None => {}
         }
         Envelope::default()
     }
@@ -305,108 +247,47 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         }
         // The actor is unregistered, but still has to handle the paused messages.
         tokio::select! { biased;
-            () = self.stop.requested.notified() => {}
+            () = self.control.stop_requested.notified() => {}
             () = resumed => {}
         }
         Refill::Ready
     }
 
-    /// Takes more messages from the mailbox. If the mailbox is empty, waits for a message or a
-    /// timer.
+    /// Takes more messages from the mailbox. If the mailbox is empty, waits for a message, a timer
+    /// or a pipe.
     async fn refill(&mut self) -> Refill {
-        if self.context.timers.is_empty() {
-            return self.refill_mailbox().await;
-        }
-        let due = self.context.timers.next_due();
+        let Some(own) = &mut self.context.own else {
+            return refill_mailbox(&mut self.inbox, &self.control).await;
+        };
         tokio::select! { biased;
-            refill = self.refill_mailbox() => return refill,
-            () = sleep_until(due) => self.tick = Tick::Due,
+            refill = refill_mailbox(&mut self.inbox, &self.control) => return refill,
+            () = own.due() => self.tick = Tick::Due,
         }
         Refill::Ready
     }
 
-    async fn refill_mailbox(&mut self) -> Refill {
-        // The select is biased, so that a stopped actor takes no more messages.
-        let refilled = track_pending(async {
-            tokio::select! { biased;
-                () = self.stop.requested.notified() => true,
-                is_open = self.inbox.refill() => is_open,
-            }
-        });
-        let (has_waited, is_open) = refilled.await;
-        if !is_open {
-            Refill::Ended
-        } else if has_waited {
-            Refill::Waited
-        } else {
-            Refill::Ready
-        }
-    }
-
     fn is_stopping(&self) -> bool {
         self.context.is_stopping
-            || self.stop.is_requested.load(Ordering::Acquire)
+            || self.control.is_stop_requested.load(Ordering::Acquire)
             || self.context.core.tasks.is_interrupted()
     }
+}
 
-    #[cold]
-    fn report_panic(&mut self) {
-        self.context.mark_failed();
-        if let Some(reply_to) = self.context.reply.take() {
-            reply_to.fail(Reason::Panicked);
+async fn refill_mailbox<T>(inbox: &mut Inbox<T>, control: &Control) -> Refill {
+    // The select is biased, so that a stopped actor takes no more messages.
+    let refilled = track_pending(async {
+        tokio::select! { biased;
+            () = control.stop_requested.notified() => true,
+            is_open = inbox.refill() => is_open,
         }
-        self.reject_current(Reason::Panicked, "the actor panicked while handling this message");
-    }
-
-    fn end_after_failure(&self, has_panicked: bool) {
-        let path = &self.context.path;
-        if has_panicked {
-            tracing::error!(%path, "actor panicked and is stopped");
-        } else {
-            tracing::error!(%path, "actor failed and is stopped");
-        }
-        self.stop.has_panicked.store(true, Ordering::Release);
-    }
-
-    /// Unregisters the actor. An interrupted message and all queued messages become dead letters,
-    /// and their senders are notified.
-    fn shut_down(mut self) {
-        self.context.core.unregister_exactly(&self.registration);
-        // The event follows the release of the path. Otherwise, a subscriber could mistake the
-        // panicked actor for its replacement.
-        if self.stop.has_panicked.load(Ordering::Acquire) {
-            self.life.record_panic();
-            let path = self.context.path.clone();
-            self.context.core.observers.publish_event(NodeEvent::ActorPanicked { path });
-        }
-        if self.is_handling {
-            self.context.fail_interrupted();
-        }
-        if self.is_handling || self.context.is_unhandled {
-            self.context.report_outcome(false);
-            let detail = if self.is_handling {
-                "the actor stopped while handling this message"
-            } else {
-                "the actor stopped before receiving this message"
-            };
-            self.reject_current(Reason::ActorStopped, detail);
-        }
-        let mut remaining = self.inbox.close();
-        for paused in self.paused.drain() {
-            paused.envelope.reject(Reason::ActorStopped);
-        }
-        while let Some(envelope) = remaining.pop_undecoded() {
-            envelope.reject(Reason::ActorStopped);
-        }
-    }
-
-    /// Reports the tell that the actor was handling as a dead letter.
-    fn reject_current(&self, reason: Reason, detail: &str) {
-        let source = self.context.source.as_ref().or_else(|| self.inbox.source_of_last());
-        if let Some(source) = source {
-            let error = DeliverError { reason, detail: Some(detail.to_owned()) };
-            source.reject(error, Envelope::default());
-        }
+    });
+    let (has_waited, is_open) = refilled.await;
+    if !is_open {
+        Refill::Ended
+    } else if has_waited {
+        Refill::Waited
+    } else {
+        Refill::Ready
     }
 }
 

@@ -131,11 +131,19 @@ impl Context {
         if self.is_forgetting() {
             return Err(self.fail_after_forget());
         }
+        self.add_timer(name, &schedule, TimerMessage::new(&self.core, message)?)
+    }
+
+    pub(super) fn add_timer(
+        &mut self,
+        name: &str,
+        schedule: &Schedule,
+        message: TimerMessage,
+    ) -> Result<(), EffectError> {
         if self.other_timer_count(name) >= MAX_TIMERS {
             return Err(EffectError::TooMany { limit: MAX_TIMERS });
         }
-        let message = TimerMessage::new(&self.core, message)?;
-        let timer = Timer::new(name, &schedule, message, &self.core.clock);
+        let timer = Timer::new(name, schedule, message, &self.core.clock);
         self.change_timers(TimerChange::Start(timer));
         Ok(())
     }
@@ -149,7 +157,8 @@ impl Context {
     /// Fails unless this actor accepts messages of type `M`.
     pub(crate) fn check_accepts<M: RemoteMessage>(&self) -> Result<(), EffectError> {
         let message_type = TypeId::of::<M>();
-        let is_accepted = self.accepted.contains(&message_type);
+        let is_accepted =
+            self.control.as_ref().is_some_and(|control| control.accepted.contains(&message_type));
         #[cfg(feature = "entities")]
         let is_accepted =
             is_accepted || self.staged.host().is_some_and(|host| host.accepts(message_type));
@@ -167,7 +176,8 @@ impl Context {
             let started = staged.iter().filter(is_start).count();
             return started + host.count_timers(&entity.key, &is_unchanged);
         }
-        self.timers.iter().filter(|timer| *timer.name != *name).count()
+        let timers = self.own.iter().flat_map(|own| own.timers.iter());
+        timers.filter(|timer| *timer.name != *name).count()
     }
 
     fn change_timers(&mut self, change: TimerChange) {
@@ -176,11 +186,12 @@ impl Context {
             self.staged.timers.retain(|earlier| earlier.name() != change.name());
             return self.staged.timers.push(change);
         }
-        self.timers.apply(change);
+        self.own.get_or_insert_default().change_timers(change);
     }
 }
 
 impl Timers {
+    #[cfg(feature = "entities")]
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -328,7 +339,7 @@ impl TimerMessage {
 }
 
 impl TimerChange {
-    fn name(&self) -> &str {
+    pub(super) fn name(&self) -> &str {
         match self {
             Self::Start(timer) => &timer.name,
             Self::Cancel(name) => name,

@@ -3,6 +3,7 @@
 //! Senders append to a shared queue under a lock. The receiver takes all queued messages at once by
 //! swapping the shared queue with its own empty queue.
 
+use std::any::Any;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -42,6 +43,9 @@ pub(crate) fn bounded_with_bytes<M>(
 
 /// The sending half of a bounded mailbox.
 pub struct MailboxSender<M>(Arc<MailboxShared<M>>);
+
+/// A reference to a mailbox of any message type, which does not keep the mailbox open.
+pub(crate) struct WeakMailbox(Arc<dyn Any + Send + Sync>);
 
 /// The receiving half of a bounded mailbox. Dropping the receiver closes the mailbox.
 pub struct Inbox<M> {
@@ -263,6 +267,31 @@ impl<M> MailboxSender<M> {
         if was_empty {
             self.0.ready.notify_one();
         }
+    }
+}
+
+impl<M: Send + 'static> MailboxSender<M> {
+    pub(crate) fn into_weak(self) -> WeakMailbox {
+        WeakMailbox(Arc::<MailboxShared<M>>::clone(&self.0))
+    }
+}
+
+impl WeakMailbox {
+    /// Returns whether the mailbox is for messages of type `M`.
+    pub(crate) fn holds<M: 'static>(&self) -> bool {
+        self.0.is::<MailboxShared<M>>()
+    }
+
+    /// Returns a sender, unless the last one has been dropped, or `M` is not the mailbox's type.
+    pub(crate) fn upgrade<M: Send + 'static>(&self) -> Option<MailboxSender<M>> {
+        let shared = Arc::clone(&self.0).downcast::<MailboxShared<M>>().ok()?;
+        let mut queue = shared.queue.lock();
+        if queue.senders == 0 {
+            return None;
+        }
+        queue.senders += 1;
+        drop(queue);
+        Some(MailboxSender(shared))
     }
 }
 

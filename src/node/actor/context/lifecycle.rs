@@ -6,11 +6,10 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use super::Context;
-use crate::event::{DeadLetter, Reason};
+use crate::event::Reason;
 use crate::node::actor::Actor;
 use crate::node::actor::restart::RestartOn;
 use crate::node::actor::span::HandlingSpan;
-use crate::node::actor::timers::Timers;
 use crate::node::mailbox::Envelope;
 #[cfg(any(feature = "entities", feature = "store"))]
 use crate::node::peer::reply_to::CompletionCallback;
@@ -25,11 +24,10 @@ impl Context {
         }
     }
 
-    /// Discards the message and the timers of an actor that restarts.
+    /// Discards the last message, so that it is not blamed for a later failure.
     pub(in crate::node::actor) fn reset(&mut self) {
         self.load_envelope(Envelope::default());
         self.span = HandlingSpan::none();
-        self.timers = Timers::default();
         self.has_failed = false;
     }
 
@@ -124,12 +122,12 @@ impl Context {
 
     /// Reports the ask whose handler was interrupted as a dead letter.
     pub(in crate::node::actor) fn report_interrupted(&self) {
-        self.core.observers.dead_letter(Reason::ActorStopped, 1, || {
-            let mut letter = DeadLetter::new(Reason::ActorStopped);
-            letter.target = Some(self.path.clone());
-            letter.detail = Some("the actor was interrupted while handling this ask".to_owned());
-            letter
-        });
+        self.report_lost(Reason::ActorStopped, "the actor was interrupted while handling this ask");
+    }
+
+    /// Returns the tracing span of the current message.
+    pub(in crate::node::actor) fn span(&self) -> HandlingSpan {
+        self.span.clone()
     }
 
     /// Marks the message's tracing span as failed, if the message is traced.
@@ -137,12 +135,11 @@ impl Context {
         self.span.mark_failed();
     }
 
-    /// Logs the error that a closure handler returned, if any, and reports the error to the service
-    /// that delivered the message.
+    /// [Reports](Self::report_error) the error that a handler or a hook returned, if any.
     #[inline]
     pub(crate) fn log_failure(&mut self, failure: Option<String>) {
         if let Some(error) = failure {
-            self.log_error(error);
+            self.report_error(error);
         }
     }
 

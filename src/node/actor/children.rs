@@ -1,0 +1,250 @@
+//! Children: actors that stop before their parent restarts or stops.
+//!
+//! Each start of a parent has its own set of children, which is closed when that start ends. A
+//! builder that has outlived the start therefore cannot add a child. A child stays in the set until
+//! its task ends, also after another child has replaced it.
+//!
+//! The depth of a tree is bounded by the 32 segments of a path.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::timeout;
+
+use super::handle::Control;
+use super::{Actor, ActorBuilder, Context, LocalActor, Restarting, Served, ServedBy};
+use crate::codec::RemoteMessage;
+use crate::node::ServeBuilder;
+use crate::node::core::Core;
+use crate::node::mailbox::directory::RegisterError;
+use crate::path::ActorPath;
+
+impl Context {
+    /// Returns a builder for a child: an actor at the segment `name` below this actor's path, which
+    /// implements a [`protocol!`](crate::protocol) and restarts after a panic.
+    ///
+    /// # Lifetime
+    ///
+    /// A child stops before its parent restarts or stops, and before the parent's `on_stop`. The
+    /// child finishes its current message and runs its own `on_stop`, and its queued messages
+    /// become dead letters. A child that needs more than 5 s is cancelled at its next `.await`.
+    /// The child of a singleton is suspended and stopped together with the singleton's run.
+    ///
+    /// The failure of a child does not affect the parent. To escalate, limit the child's restarts,
+    /// and watch the child. A parent is not notified of the children that its own restart stops.
+    ///
+    /// A child accepts messages from the same peers as its parent, unless the builder sets
+    /// `only_from`.
+    ///
+    /// # Replacing a child
+    ///
+    /// A new child replaces a child with the same name. The old child stops in the way described
+    /// above. The new child receives all further messages, and starts when the old one has stopped.
+    ///
+    /// # Limits
+    ///
+    /// The builder's `spawn` fails if the actor has 65,536 children, if `name` is not a valid
+    /// segment, if the path would have more than 32 segments, or if this actor is an entity.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use tellwire::prelude::*;
+    ///
+    /// tellwire::protocol! { Upload, trait UploadActor { part: u32 } }
+    ///
+    /// struct Parts;
+    ///
+    /// impl UploadActor for Parts {
+    ///     async fn part(&mut self, _: u32, _: &mut Context) -> Result<(), BoxError> {
+    ///         Ok(())
+    ///     }
+    /// }
+    ///
+    /// fn start_upload(cx: &mut Context) -> Result<(), BoxError> {
+    ///     cx.serve(Upload, "upload", || Parts).spawn()?;
+    ///     Ok(())
+    /// }
+    /// ```
+    pub fn serve<P: ServedBy<A>, A: Send + 'static>(
+        &self,
+        _protocol: P,
+        name: &str,
+        mut factory: impl FnMut() -> A + Send + 'static,
+    ) -> ServeBuilder<P, A> {
+        let actor = Restarting::new(move || Served::new(factory()));
+        ServeBuilder::new(P::accept(self.child(name, actor).with_restarts()))
+    }
+
+    /// Starts a closure or another [`Actor`] as a child, at the segment `name` below this actor's
+    /// path. The child stops at a panic, and otherwise behaves as [`serve`](Self::serve) describes.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`RegisterError`] if one of the [limits](Self::serve#limits) is exceeded, or if an
+    /// actor that is not a child of this actor has the path.
+    pub fn spawn<M, A>(&self, name: &str, actor: A) -> Result<LocalActor, RegisterError>
+    where
+        M: RemoteMessage,
+        A: Actor<M>,
+    {
+        self.child::<M, A>(name, actor).accept::<M>().spawn()
+    }
+
+    fn child<T: Send + 'static, A: Actor<T>>(&self, name: &str, actor: A) -> ActorBuilder<T, A> {
+        let core = Arc::clone(&self.core);
+        let Some(control) = &self.control else {
+            return ActorBuilder::new(core, Err(RegisterError::InEntity), actor);
+        };
+        let path = self.path.child(name).map_err(RegisterError::from);
+        let children = Arc::clone(control.children.lock().get_or_insert_default());
+        let mut builder = ActorBuilder::new(core, path, actor);
+        builder.allowed_peers = control.registration.allowed_peers().cloned();
+        builder.parent = Some(Parent { control: Arc::clone(control), children });
+        builder
+    }
+
+    /// Returns whether the sender of the current message is this actor or one of its descendants.
+    pub(super) fn is_sender_own(&self) -> bool {
+        let Some(sender) = self.sender() else { return false };
+        let is_local = sender.address().is_none_or(|address| address == self.core.address());
+        let rest = sender.local().strip_prefix(self.path.local()).filter(|_| is_local);
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/') && self.has_children())
+    }
+
+    /// Returns whether the actor has had a child since it last started.
+    pub(super) fn has_children(&self) -> bool {
+        self.control.as_ref().is_some_and(|control| control.children.lock().is_some())
+    }
+
+    /// Stops the children, and waits for them. If the future is dropped, another call continues.
+    pub(super) async fn stop_children(&self) {
+        let Some(control) = &self.control else { return };
+        let Some(children) = control.children.lock().clone() else { return };
+        children.0.lock().is_closed = true;
+        let running = children.running();
+        // A parent that escalates the end of a child would otherwise fail again after each restart.
+        for child in running.iter().filter_map(|child| self.resolve(child.path()).ok()) {
+            self.unwatch(&child);
+        }
+        stop_all(&running).await;
+        *control.children.lock() = None;
+    }
+}
+
+/// The children of one start of an actor.
+#[derive(Default)]
+pub(super) struct Children(Mutex<Members>);
+
+#[derive(Default)]
+struct Members {
+    by_registration: BTreeMap<u64, LocalActor>,
+    is_closed: bool,
+}
+
+/// The parent of an actor that is being built.
+pub(super) struct Parent {
+    pub(super) control: Arc<Control>,
+    children: Arc<Children>,
+}
+
+/// The place of a child among its siblings. Dropping the value removes the child from its parent.
+pub(super) struct Kinship {
+    siblings: Arc<Children>,
+    registration: u64,
+    /// The child that this one replaces, until it has stopped.
+    predecessor: Option<LocalActor>,
+}
+
+impl Children {
+    pub(super) fn running(&self) -> Vec<LocalActor> {
+        self.0.lock().by_registration.values().map(LocalActor::duplicate).collect()
+    }
+}
+
+impl Parent {
+    /// Checks that a child can be added at `path`. If another child has the path, releases the path
+    /// and returns that child.
+    pub(super) fn make_room(
+        &self,
+        core: &Core,
+        path: &ActorPath,
+    ) -> Result<Option<LocalActor>, RegisterError> {
+        let registered = core.directory.registered(path.local());
+        let members = self.children.0.lock();
+        if members.is_closed {
+            return Err(RegisterError::ParentStopped);
+        }
+        if members.by_registration.len() >= MAX_CHILDREN {
+            return Err(RegisterError::TooManyChildren { limit: MAX_CHILDREN });
+        }
+        let replaced = registered.and_then(|it| members.by_registration.get(&it.number));
+        let replaced = replaced.map(LocalActor::duplicate);
+        drop(members);
+        if let Some(replaced) = &replaced {
+            replaced.stop();
+            core.unregister_exactly(&replaced.control.registration);
+        }
+        Ok(replaced)
+    }
+
+    /// Adds a child whose task has not started yet.
+    pub(super) fn adopt(self, child: &LocalActor, predecessor: Option<LocalActor>) -> Kinship {
+        let registration = child.registration();
+        let mut members = self.children.0.lock();
+        if members.is_closed {
+            // Another task has used the builder while the parent was ending.
+            child.interrupt();
+        }
+        members.by_registration.insert(registration, child.duplicate());
+        // The pass is read under the lock, so that the child cannot miss a concurrent change.
+        if let Some(pass) = self.control.pass.get() {
+            child.control.pass.set(pass);
+        }
+        drop(members);
+        Kinship { siblings: self.children, registration, predecessor }
+    }
+}
+
+impl Kinship {
+    /// Waits until the child that this one replaces has stopped. Returns whether there was one.
+    pub(super) async fn outlast_predecessor(&mut self) -> bool {
+        stop_all(self.predecessor.as_slice()).await;
+        self.predecessor.take().is_some()
+    }
+}
+
+impl Drop for Kinship {
+    fn drop(&mut self) {
+        let removed = self.siblings.0.lock().by_registration.remove(&self.registration);
+        drop(removed);
+    }
+}
+
+/// Stops actors concurrently, and interrupts those that have not stopped after [`STOP_TIMEOUT`].
+async fn stop_all(actors: &[LocalActor]) {
+    for actor in actors {
+        actor.stop();
+    }
+    if timeout(STOP_TIMEOUT, all_stopped(actors)).await.is_ok() {
+        return;
+    }
+    for actor in actors {
+        actor.interrupt();
+    }
+    all_stopped(actors).await;
+}
+
+async fn all_stopped(actors: &[LocalActor]) {
+    for actor in actors {
+        actor.stopped().await;
+    }
+}
+
+/// The maximum number of children per actor, including those that are stopping.
+const MAX_CHILDREN: usize = 65_536;
+/// The time in which a child must finish its message and its stop hook. The messages of a parent
+/// that restarts wait meanwhile.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
