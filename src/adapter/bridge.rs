@@ -102,6 +102,10 @@ impl<T: FrameworkActor> Acceptor for StatusProbe<T> {
     fn is_gone(&self) -> bool {
         self.0.is_terminated()
     }
+
+    fn needs_polling(&self) -> bool {
+        true
+    }
 }
 
 /// A type-erased message to be forwarded to a `T`.

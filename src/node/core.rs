@@ -26,6 +26,7 @@ use crate::node::mailbox::directory::{
     Directory, RegisterError, RegistrationGuard, RegistrationState,
 };
 use crate::node::mailbox::route::{Acceptor, AuthorizedRoute};
+use crate::node::mailbox::services::Turnover;
 use crate::node::mailbox::sink::{DeliverError, GossipSink, RemoteMessageSink};
 use crate::node::observers::Observers;
 use crate::node::peer::table::PeerTable;
@@ -251,7 +252,9 @@ impl Core {
             WhenFull::HoldBack => Some(Backlog::new(recv_window::window(&self.settings.inbound))),
             WhenFull::Refuse => None,
         };
-        self.directory.insert(path, acceptors, backlog, from)
+        let inserted = self.directory.insert(path, acceptors, backlog, from)?;
+        self.directory.services().notify_turnover(Turnover::Registered(path.local()));
+        Ok(inserted)
     }
 
     /// Returns the codec entry for a message addressed to a local path.

@@ -158,6 +158,9 @@ impl Stats {
             ..Self::default()
         };
         let mut unanswered = core.peers.evicted.unanswered().clone();
+        let notices = counters.notices.load(Ordering::Relaxed);
+        stats.tells_sent += notices;
+        stats.tells_received += notices;
         for peer in core.peers.remote().iter().chain([core.peers.local()]) {
             peer.asks.add_unanswered(&mut unanswered);
             let counts = peer.outbox.metrics();

@@ -10,6 +10,7 @@ mod actors;
 mod asks;
 #[cfg(feature = "store")]
 mod backup_restore;
+mod children;
 mod clients;
 mod cluster;
 #[path = "../common/mod.rs"]
@@ -24,6 +25,7 @@ mod flow;
 #[cfg(all(feature = "entities", feature = "store"))]
 mod golden;
 mod group;
+mod handler_errors;
 mod handles;
 #[cfg(feature = "store")]
 mod journal;
@@ -35,10 +37,13 @@ mod link_errors;
 mod link_failures;
 mod mistakes;
 mod order;
+mod pipes;
+mod protocol_changes;
 mod protocols;
 mod publish;
 mod refusals;
 mod restarts;
+mod rows;
 mod seeds;
 mod shutdown;
 mod singleton;
@@ -52,6 +57,9 @@ mod store;
 mod store_fixtures;
 #[cfg(feature = "store")]
 mod sync;
+mod typed_paths;
 mod unused_peers;
 mod watch;
+mod watch_incarnations;
+mod watch_order;
 mod wrapped_sinks;

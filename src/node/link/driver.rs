@@ -21,6 +21,7 @@ use crate::node::link::dial::dial;
 use crate::node::link::proof::unverified_listener;
 use crate::node::link::reporter::Reporter;
 use crate::node::link::{LinkHandle, MAX_HANDSHAKE_FRAME_BYTES, Written, outdated};
+use crate::node::mailbox::services::Turnover;
 use crate::node::observers::log_invalid_own_frame;
 use crate::node::outbox::IsFirstLink;
 use crate::node::peer::Peer;
@@ -429,6 +430,7 @@ impl Driver {
             }
             Action::Incarnation { previous, current } => {
                 self.reset_for_new_incarnation(Reason::NewIncarnation);
+                self.core.directory.services().notify_turnover(Turnover::PeerReplaced(&previous));
                 self.core.observers.event(NodeEvent::NewIncarnation { previous, current });
             }
             Action::Renewed => self.reset_for_new_incarnation(Reason::LinkLost),

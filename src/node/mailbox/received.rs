@@ -94,4 +94,8 @@ impl Acceptor for ReceivedAcceptor {
     fn is_gone(&self) -> bool {
         self.mailbox.is_gone()
     }
+
+    fn needs_polling(&self) -> bool {
+        true
+    }
 }

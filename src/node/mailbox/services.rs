@@ -12,6 +12,7 @@ use parking_lot::RwLock;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
+use crate::address::UniqueAddress;
 use crate::codec::CodecEntry;
 use crate::node::mailbox::access::Peers;
 use crate::node::mailbox::directory::RegistrationState;
@@ -24,6 +25,7 @@ use crate::node::peer::Peer;
 pub(crate) struct Services {
     started: OnceLock<Vec<StartedService>>,
     on_end: Callbacks<OnEnd>,
+    on_turnover: OnceLock<Box<OnTurnover>>,
     /// The handoff hooks of custom services. These hooks run first, while all actors are still
     /// running.
     handoff_hooks: Callbacks<LeaveHook>,
@@ -45,6 +47,20 @@ pub(crate) struct StartedService {
     pub(crate) acceptor: Option<Box<dyn Acceptor>>,
 }
 
+/// A step in the replacement of one actor by another at the same path. Each step is reported
+/// before the successor can send a message.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Turnover<'a> {
+    /// A built-in actor has handled its last message, and is about to release its path.
+    Stopping { registered: &'a RegistrationState, has_panicked: bool },
+    /// A local path has been registered.
+    Registered(&'a str),
+    /// This incarnation of a peer has been replaced by another.
+    PeerReplaced(&'a UniqueAddress),
+}
+
+type OnTurnover = dyn Fn(Turnover<'_>) + Send + Sync;
+
 /// A list of callbacks. The callbacks are invoked in sequence without holding the lock, because a
 /// callback may use the registry.
 type Callbacks<F> = RwLock<Arc<Vec<Arc<F>>>>;
@@ -65,6 +81,17 @@ impl Services {
 
     pub(crate) fn on_end(&self, callback: Arc<OnEnd>) {
         Arc::make_mut(&mut self.on_end.write()).push(callback);
+    }
+
+    /// Sets the callback for [`Turnover`]. Only the first call has an effect.
+    pub(crate) fn on_turnover(&self, callback: impl Fn(Turnover<'_>) + Send + Sync + 'static) {
+        self.on_turnover.get_or_init(|| Box::new(callback));
+    }
+
+    pub(crate) fn notify_turnover(&self, turnover: Turnover<'_>) {
+        if let Some(callback) = self.on_turnover.get() {
+            callback(turnover);
+        }
     }
 
     pub(crate) fn on_handoff(&self, hook: Arc<LeaveHook>) {

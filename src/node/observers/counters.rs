@@ -60,6 +60,8 @@ pub(crate) struct Counters {
     /// The tells counted in `delivered` that the actor later failed to decode.
     pub(crate) decode_failures: AtomicU64,
     pub(crate) tells_in: AtomicU64,
+    /// The notices that this node has sent to its own actors without using an outbox.
+    pub(crate) notices: AtomicU64,
     pub(crate) replies_in: AtomicU64,
     pub(crate) gossip_in: AtomicU64,
     pub(crate) roster_refused: AtomicU64,

@@ -33,6 +33,7 @@ use crate::association::control::{Amount, Grant, Standing};
 use crate::node::outbox::send_window::{AccountId, INITIAL_CREDIT};
 use crate::node::peer::window_share::{TargetWindow, WindowShare};
 use crate::settings::InboundSettings;
+use crate::wire::TextRef;
 
 /// The receive windows for a peer, by target.
 #[derive(Debug)]
@@ -81,6 +82,11 @@ pub(crate) struct Ticket {
 }
 
 impl Ticket {
+    /// Returns the ticket of a message that has used no credit. No incarnation has its epoch.
+    fn without_credit() -> Self {
+        Self { id: AccountId::of(TextRef::Literal("")), epoch: u64::MAX, bytes: 0 }
+    }
+
     /// Returns the number of bytes charged for the message, including overhead.
     pub(crate) fn cost(&self) -> u64 {
         self.bytes + BACKLOG_OVERHEAD_BYTES
@@ -135,6 +141,13 @@ impl RecvWindow {
         account.reset_window();
         self.held_bytes = held_bytes;
         Some(Ticket { id, epoch, bytes })
+    }
+
+    /// Admits a message that has used no credit to a backlog, regardless of the limits.
+    pub(crate) fn enter_backlog_without_credit(&mut self) -> Ticket {
+        let ticket = Ticket::without_credit();
+        self.held_bytes = self.held_bytes.saturating_add(ticket.cost());
+        ticket
     }
 
     /// Returns whether a message may wait in the backlog for deferred decoding, even though its

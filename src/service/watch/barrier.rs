@@ -44,7 +44,8 @@ impl FlushBarrier {
             let (sender, receiver) = oneshot::channel();
             let watcher = Watcher::TaskAtPath { path: actor.to_owned(), sender };
             let target = RemoteRef::to_service(core, UNUSED_PATH, &peer.address)?;
-            let watch = WatchService::of(core).ok()?.open_guarded(&target, watcher, None).ok()?;
+            let watch =
+                WatchService::of(core).ok()?.open_guarded(&target, None, watcher, None).ok()?;
             Some(NodeBarrier { peer, _watch: watch, receiver })
         };
         Self(nodes.into_iter().filter(|peer| peer.is_linked()).filter_map(request).collect())

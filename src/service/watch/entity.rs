@@ -12,9 +12,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
+pub(in crate::service) use super::notice::deliver_terminated;
 use super::outgoing::Watcher;
 use super::service::WatchService;
-pub(in crate::service) use super::service::deliver_terminated;
 use super::{Target, Terminated, Watch, WatchError};
 use crate::node::Context;
 use crate::node::core::Core;
@@ -51,7 +51,12 @@ pub(in crate::service) struct EntityWatchesSlot(pub(in crate::service) Arc<dyn E
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(in crate::service) enum TargetName {
     Actor(ActorPath),
-    Entity { kind: String, key: String },
+    Entity {
+        kind: String,
+        key: String,
+    },
+    /// One incarnation of an actor. Never encoded, because older nodes cannot decode the variant.
+    Incarnation(ActorPath, u64),
 }
 
 impl EntityWatchesSlot {
@@ -69,7 +74,10 @@ impl Watch {
     /// Returns the name of the watch's target, and the unreachability timeout if one was set.
     pub(in crate::service) fn target_name(&self) -> (TargetName, Option<Duration>) {
         let name = match &self.target {
-            Target::Actor(actor) => TargetName::Actor(actor.path().clone()),
+            Target::Actor(actor, None) => TargetName::Actor(actor.path().clone()),
+            Target::Actor(actor, Some(incarnation)) => {
+                TargetName::Incarnation(actor.path().clone(), *incarnation)
+            }
             Target::Entity(entity) => {
                 let (kind, key) = entity.name();
                 TargetName::Entity { kind: kind.to_owned(), key: key.to_owned() }
@@ -84,14 +92,15 @@ impl Watch {
         self,
         path: &str,
     ) -> Result<TerminationFuture, WatchError> {
-        let actor = match self.target {
-            Target::Actor(actor) => actor,
+        let (actor, incarnation) = match self.target {
+            Target::Actor(actor, incarnation) => (actor, incarnation),
             Target::Entity(entity) => return Ok(entity.terminated()),
         };
         let (sender, receiver) = oneshot::channel();
         let watcher = Watcher::TaskAtPath { path: path.to_owned(), sender };
         let guard = WatchService::of(actor.core())?.open_guarded(
             &actor,
+            incarnation,
             watcher,
             self.unreachable_timeout,
         )?;

@@ -25,6 +25,8 @@ pub(super) struct RemoteWatcher {
     pub(super) path: ActorPath,
     /// The activation of the association on which the watch arrived.
     pub(super) activation: u64,
+    /// Whether the watched actor has a custom mailbox, whose receiver can vanish without an event.
+    pub(super) needs_polling: bool,
 }
 
 impl IncomingWatches {
@@ -121,11 +123,12 @@ impl IncomingWatches {
         }
     }
 
-    /// Returns the registrations that have at least one watcher.
-    pub(super) fn registrations(&self) -> Vec<Arc<RegistrationState>> {
+    /// Returns the registrations that have a watcher and must be polled.
+    pub(super) fn polled_registrations(&self) -> Vec<Arc<RegistrationState>> {
         let registration = |watchers: &HashSet<(Address, u64)>| {
             let (node, number) = watchers.iter().next()?;
-            Some(Arc::clone(&self.by_node.get(node)?.get(number)?.registered))
+            let watcher = self.by_node.get(node)?.get(number)?;
+            watcher.needs_polling.then(|| Arc::clone(&watcher.registered))
         };
         self.by_registration.values().filter_map(registration).collect()
     }
@@ -147,7 +150,7 @@ mod tests {
     fn watcher(registration: u64, activation: u64) -> RemoteWatcher {
         let path = "mem://Test@node:1/user/a".parse().unwrap();
         let registered = Arc::new(RegistrationState::new("/user/b", registration, None, None));
-        RemoteWatcher { registered, path, activation }
+        RemoteWatcher { registered, path, activation, needs_polling: true }
     }
 
     #[test]
@@ -168,7 +171,7 @@ mod tests {
         incoming.remove_stale(&node(1), Some(1));
         assert_eq!(incoming.nodes().len(), 2);
         let remaining: Vec<_> =
-            incoming.registrations().iter().map(|registered| registered.number).collect();
+            incoming.polled_registrations().iter().map(|registered| registered.number).collect();
         assert_eq!(remaining, [1]);
         incoming.remove_stale(&node(1), Some(2));
         incoming.remove_stale(&node(2), None);

@@ -11,7 +11,8 @@
 //!
 //! The watched node drops all watches when the link closes, and the watching node resends its
 //! watches on the next link. A resent watch carries the registration number of the watched actor,
-//! so the termination is reported even if another actor has taken over the path.
+//! so the termination is reported even if another actor has taken over the path. A watch on a
+//! [`TypedPath`](crate::node::TypedPath) carries that number from the start.
 //!
 //! A failed node cannot report terminations. The watching node detects such failures from its own
 //! links and from cluster membership.
@@ -20,9 +21,12 @@ mod barrier;
 #[cfg(feature = "entities")]
 pub(super) mod entity;
 mod incoming;
+mod mailbox;
+mod notice;
 mod outgoing;
 mod pdu;
 mod service;
+mod targets;
 
 use std::fmt;
 use std::future::{Future, IntoFuture};
@@ -37,20 +41,22 @@ pub(super) use self::barrier::FlushBarrier;
 use self::entity::{EntityWatchesSlot, WatchableEntity};
 use self::pdu::{TerminatedWire, WatchPdu};
 use self::service::WatchService;
+pub use self::targets::Watchable;
 use crate::address::Address;
 use crate::codec::{Bincode, RemoteMessage};
 use crate::node::hooks::ServicePlan;
-use crate::node::{Context, Peers, RemoteRef};
+use crate::node::{Context, Peers, RemoteRef, ResolveError};
 use crate::path::ActorPath;
 
 /// The notification that a watched actor has terminated.
 ///
-/// This is an ordinary message, which a watching actor must accept.
+/// A watching actor must accept this message, for example with the row `ended(local): Terminated`
+/// of a [`protocol!`](crate::protocol). No peer can send the message.
 ///
 /// With `WhenFull::Refuse`, a full mailbox refuses the notification like any other message.
 ///
-/// An actor on a node that was downed but is still running keeps running. After the node has
-/// rejoined, the actor can send messages to a watcher that has already received this notification.
+/// An actor on a node that was downed but is still running keeps running. Such an actor can send
+/// messages to a watcher that has already received this notification.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "TerminatedWire", try_from = "TerminatedWire")]
 #[non_exhaustive]
@@ -61,6 +67,10 @@ pub struct Terminated {
     pub key: Option<Arc<str>>,
     /// The cause of the termination.
     pub cause: Cause,
+    /// The [incarnation](crate::node::TypedPath::incarnation) that has terminated. A watch on a
+    /// `TypedPath` always reports the incarnation, and a watch on a reference reports the
+    /// incarnation if the actor's node has confirmed the watch. The field is not serialized.
+    pub incarnation: Option<u64>,
 }
 
 /// The reason why a watched actor is reported as terminated.
@@ -109,6 +119,9 @@ pub enum WatchError {
         /// The path of the watching actor.
         path: ActorPath,
     },
+    /// This node cannot address the node of the watched path.
+    #[error(transparent)]
+    Resolve(ResolveError),
     /// This node has stopped.
     #[error("this node has stopped")]
     Stopped,
@@ -133,7 +146,8 @@ pub struct Watch {
 /// The target of a watch.
 #[derive(Debug, Clone)]
 pub(super) enum Target {
-    Actor(RemoteRef),
+    /// An actor, and its incarnation if only that incarnation is watched.
+    Actor(RemoteRef, Option<u64>),
     #[cfg(feature = "entities")]
     Entity(Arc<dyn WatchableEntity>),
 }
@@ -143,7 +157,7 @@ impl Watch {
     #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
     pub(crate) fn node(&self) -> &Arc<crate::node::core::Core> {
         match &self.target {
-            Target::Actor(actor) => actor.core(),
+            Target::Actor(actor, _) => actor.core(),
             #[cfg(feature = "entities")]
             Target::Entity(entity) => entity.node(),
         }
@@ -163,7 +177,7 @@ impl Watch {
 
 impl From<&RemoteRef> for Watch {
     fn from(actor: &RemoteRef) -> Self {
-        Self { target: Target::Actor(actor.clone()), unreachable_timeout: None }
+        Self { target: Target::Actor(actor.clone(), None), unreachable_timeout: None }
     }
 }
 
@@ -174,20 +188,13 @@ impl IntoFuture for Watch {
     /// Starts the watch immediately. Dropping the future cancels the watch. If this node stops, the
     /// future returns [`WatchError::Stopped`].
     fn into_future(self) -> Self::IntoFuture {
-        #[cfg_attr(
-            not(feature = "entities"),
-            expect(
-                clippy::infallible_destructuring_match,
-                reason = "the `entities` feature adds a second variant"
-            )
-        )]
-        let actor = match self.target {
-            Target::Actor(actor) => actor,
+        let (actor, incarnation) = match self.target {
+            Target::Actor(actor, incarnation) => (actor, incarnation),
             #[cfg(feature = "entities")]
             Target::Entity(entity) => return entity.terminated(),
         };
-        let watches = WatchService::of(actor.core());
-        let started = watches.map(|watches| watches.watch(&actor, self.unreachable_timeout));
+        let started = WatchService::of(actor.core())
+            .map(|watches| watches.watch(&actor, incarnation, self.unreachable_timeout));
         Box::pin(async move { started?.await })
     }
 }
@@ -218,38 +225,52 @@ impl Context {
     /// Subscribes this actor to the termination of another actor. Watching is idempotent.
     ///
     /// This actor receives a single [`Terminated`] message, after all messages that the watched
-    /// actor sent to this actor.
+    /// actor sent to this actor. A notification for an ordinary actor also precedes the messages
+    /// of the next actor at the same path, unless the link is down or the outbox is full when the
+    /// watched actor stops, or its path was [unregistered](crate::Node::unregister).
+    ///
+    /// If paths are reused, watch a [`TypedPath`](crate::node::TypedPath). Each incarnation then
+    /// has its own watch, a watch on an earlier incarnation ends immediately, and
+    /// [`Terminated::is`] identifies the incarnation regardless of the order.
     ///
     /// # Errors
     /// Returns [`WatchError`] if the watch cannot be started, in which case no notification
     /// follows. If the other node has reached its limit of watches, a notification with
     /// [`Cause::Unwatchable`] is sent instead.
-    pub fn watch(&self, actor: impl Into<Watch>) -> Result<(), WatchError> {
-        let watch = actor.into();
+    pub fn watch(&self, actor: impl Watchable) -> Result<(), WatchError> {
+        let watch = actor.into_watch(self)?;
         let watches = WatchService::of(self.core())?;
-        watches.check_accepts(self)?;
+        WatchService::check_accepts(self)?;
         #[cfg(feature = "entities")]
         if self.entity().is_some() || matches!(watch.target, Target::Entity(_)) {
             return EntityWatchesSlot::of(self.core())?.watch_for(self, watch);
         }
         match watch.target {
-            Target::Actor(actor) => watches.watch_for(self, &actor, watch.unreachable_timeout),
+            Target::Actor(actor, incarnation) => {
+                watches.watch_for(self, &actor, incarnation, watch.unreachable_timeout)
+            }
             #[cfg(feature = "entities")]
             Target::Entity(_) => Ok(()),
         }
     }
 
     /// Cancels a watch. This actor receives no [`Terminated`] for the watch afterwards, unless the
-    /// message is already in the mailbox.
-    pub fn unwatch(&self, actor: &RemoteRef) {
+    /// message is already queued.
+    ///
+    /// A watch on a `TypedPath` and a watch on a reference to the same path are separate watches.
+    pub fn unwatch(&self, actor: impl Watchable) {
+        let Ok(watch) = actor.into_watch(self) else { return };
         #[cfg(feature = "entities")]
-        if let Some((_, entity_watches)) =
-            self.entity().zip(EntityWatchesSlot::of(self.core()).ok())
-        {
-            return entity_watches.unwatch_for(self, actor.into());
+        if self.entity().is_some() || matches!(watch.target, Target::Entity(_)) {
+            if let Ok(entity_watches) = EntityWatchesSlot::of(self.core()) {
+                entity_watches.unwatch_for(self, watch);
+            }
+            return;
         }
-        if let Ok(watches) = WatchService::of(self.core()) {
-            watches.unwatch_for(self, actor);
+        if let (Target::Actor(actor, incarnation), Ok(watches)) =
+            (watch.target, WatchService::of(self.core()))
+        {
+            watches.unwatch_for(self, &actor, incarnation);
         }
     }
 }

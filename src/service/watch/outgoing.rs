@@ -17,22 +17,30 @@ use crate::path::ActorPath;
 pub(super) struct OutgoingWatches {
     open: HashMap<u64, OutgoingWatch>,
     by_node: HashMap<Address, BTreeSet<u64>>,
-    /// The watch numbers of local actors, by the watcher's registration and the watched path.
-    by_actor: HashMap<u64, HashMap<ActorPath, u64>>,
+    /// The watch numbers of local actors, by the watcher's registration and the target.
+    by_actor: HashMap<u64, HashMap<WatchKey, u64>>,
     /// The cause for each lost incarnation of a node with watched actors.
     gone: HashMap<UniqueAddress, Cause>,
     last_number: u64,
 }
 
+/// The target of a watch, as its watcher has named it.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) struct WatchKey {
+    /// The full path of the watched actor.
+    pub(super) path: ActorPath,
+    /// The registration number, if only that incarnation is watched.
+    pub(super) incarnation: Option<u64>,
+}
+
 /// An outgoing watch.
 #[derive(Debug)]
 struct OutgoingWatch {
-    /// The full path of the watched actor.
-    target: ActorPath,
+    target: WatchKey,
     watcher: Watcher,
     /// How long the watched node may be unreachable, if the node is not in this node's cluster.
     timeout: Duration,
-    /// The registration number of the watched actor, once its node has confirmed the watch.
+    /// The registration number of the watched actor, if the watcher or its node has named it.
     registration: Option<u64>,
     /// The incarnation to which the watch was sent.
     node: Option<Uid>,
@@ -64,6 +72,8 @@ pub(super) struct PeerView {
     /// The last known incarnation of the node. `None` for the local node, which never appears to
     /// itself as restarted.
     pub(super) node: Option<Uid>,
+    /// Whether the last known incarnation has been downed by the cluster.
+    pub(super) is_downed: bool,
     pub(super) is_quarantined: bool,
     /// Whether the node is a member of this node's cluster, in which case downing replaces the
     /// timeout.
@@ -94,12 +104,12 @@ impl OutgoingWatches {
     /// on the target's node.
     pub(super) fn open(
         &mut self,
-        target: ActorPath,
+        target: WatchKey,
         watcher: Watcher,
         timeout: Duration,
         limit: usize,
     ) -> Option<u64> {
-        let numbers = self.by_node.entry(target.address()?.clone()).or_default();
+        let numbers = self.by_node.entry(target.path.address()?.clone()).or_default();
         if numbers.len() >= limit {
             return None;
         }
@@ -109,7 +119,7 @@ impl OutgoingWatches {
             let watches = self.by_actor.entry(*registration).or_default();
             watches.insert(target.clone(), self.last_number);
         }
-        let registration = None;
+        let registration = target.incarnation;
         let node = None;
         let sent_on = None;
         let unreachable_since = None;
@@ -129,14 +139,16 @@ impl OutgoingWatches {
     }
 
     /// Returns the number of the watch that the local actor `registration` holds on `target`.
-    pub(super) fn find(&self, registration: u64, target: &ActorPath) -> Option<u64> {
+    pub(super) fn find(&self, registration: u64, target: &WatchKey) -> Option<u64> {
         self.by_actor.get(&registration)?.get(target).copied()
     }
 
     /// Cancels a watch, and informs the watched node if the watch was already sent.
     pub(super) fn close(&mut self, number: u64, steps: &mut Vec<Step>) {
         let Some(watch) = self.remove(number) else { return };
-        let Some(node) = watch.target.address().filter(|_| watch.sent_on.is_some()) else { return };
+        let Some(node) = watch.target.path.address().filter(|_| watch.sent_on.is_some()) else {
+            return;
+        };
         steps.push(Step::tell(node, watch.watcher.path(), WatchPdu::Unwatch { number }));
     }
 
@@ -151,7 +163,7 @@ impl OutgoingWatches {
     /// Records the watched node's confirmation, which names the registration being watched.
     pub(super) fn confirm(&mut self, node: &Address, number: u64, registration: u64) {
         let watch = self.open.get_mut(&number);
-        if let Some(watch) = watch.filter(|watch| watch.target.address() == Some(node)) {
+        if let Some(watch) = watch.filter(|watch| watch.target.path.address() == Some(node)) {
             (watch.registration, watch.unreachable_since) = (Some(registration), None);
         }
     }
@@ -166,8 +178,41 @@ impl OutgoingWatches {
         steps: &mut Vec<Step>,
     ) {
         let watch = self.open.get(&number);
-        if watch.is_some_and(|watch| watch.target.address() == Some(node)) {
+        if watch.is_some_and(|watch| watch.target.path.address() == Some(node)) {
             self.end(number, cause, steps);
+        }
+    }
+
+    /// Returns the watcher and the notice for a termination reported by `node`, without ending the
+    /// watch.
+    pub(super) fn peek_ended(
+        &self,
+        node: &Address,
+        number: u64,
+        cause: Cause,
+    ) -> Option<(&Watcher, Terminated)> {
+        let watch = self.open.get(&number)?;
+        let is_on_node = watch.target.path.address() == Some(node);
+        is_on_node.then(|| (&watch.watcher, watch.terminated(cause)))
+    }
+
+    /// Returns whether a watch is open.
+    pub(super) fn contains(&self, number: u64) -> bool {
+        self.open.contains_key(&number)
+    }
+
+    /// Removes a watch that has ended, and whose watcher has been notified.
+    pub(super) fn forget(&mut self, number: u64) {
+        self.remove(number);
+    }
+
+    /// Ends the watches that were sent to an incarnation which another has replaced.
+    pub(super) fn handle_replaced(&mut self, node: &UniqueAddress, steps: &mut Vec<Step>) {
+        let cause = self.gone.get(node).copied().unwrap_or(Cause::NodeRestarted);
+        for number in self.by_node.get(node.address()).cloned().unwrap_or_default() {
+            if self.open.get(&number).is_some_and(|watch| watch.node == Some(node.uid())) {
+                self.end(number, cause, steps);
+            }
         }
     }
 
@@ -220,16 +265,14 @@ impl OutgoingWatches {
 
     fn end(&mut self, number: u64, cause: Cause, steps: &mut Vec<Step>) {
         if let Some(watch) = self.remove(number) {
-            steps.push(Step::Notify(
-                watch.watcher,
-                Terminated { path: watch.target, key: None, cause },
-            ));
+            let terminated = watch.terminated(cause);
+            steps.push(Step::Notify(watch.watcher, terminated));
         }
     }
 
     fn remove(&mut self, number: u64) -> Option<OutgoingWatch> {
         let watch = self.open.remove(&number)?;
-        if let Some(address) = watch.target.address() {
+        if let Some(address) = watch.target.path.address() {
             let numbers = self.by_node.get_mut(address);
             if numbers.is_some_and(|numbers| numbers.remove(&number) && numbers.is_empty()) {
                 self.by_node.remove(address);
@@ -249,6 +292,11 @@ impl OutgoingWatches {
 }
 
 impl OutgoingWatch {
+    fn terminated(&self, cause: Cause) -> Terminated {
+        let incarnation = self.target.incarnation.or(self.registration);
+        Terminated { path: self.target.path.clone(), key: None, cause, incarnation }
+    }
+
     fn next_action(
         &mut self,
         now: Instant,
@@ -260,6 +308,10 @@ impl OutgoingWatch {
             self.node.zip(peer.node).filter(|(watched_uid, current_uid)| watched_uid != current_uid)
         {
             return Action::End(cause_for(watched_uid).unwrap_or(Cause::NodeRestarted));
+        }
+        // The link to a frozen node stays up until its heartbeats time out.
+        if peer.is_downed {
+            return Action::End(Cause::NodeDowned);
         }
         if peer.link.is_some() {
             return if self.sent_on == peer.link { Action::Nothing } else { Action::Send };
@@ -277,7 +329,7 @@ impl OutgoingWatch {
 
     fn mark_sent(&mut self, number: u64, peer: &PeerView) -> Step {
         (self.sent_on, self.node) = (peer.link, peer.node);
-        let path = self.target.local().to_owned();
+        let path = self.target.path.local().to_owned();
         let registration = self.registration;
         let pdu = WatchPdu::Watch { number, path, registration };
         Step::tell(&peer.address, self.watcher.path(), pdu)
@@ -287,7 +339,14 @@ impl OutgoingWatch {
 impl PeerView {
     /// Returns the view of a node that has no link and no known state.
     pub(super) fn disconnected(address: Address) -> Self {
-        Self { address, link: None, node: None, is_quarantined: false, is_member: false }
+        Self {
+            address,
+            link: None,
+            node: None,
+            is_downed: false,
+            is_quarantined: false,
+            is_member: false,
+        }
     }
 }
 
@@ -327,6 +386,7 @@ mod tests {
         fn new() -> Self {
             let target: ActorPath = "mem://Test@there:1/user/a".parse().unwrap();
             let address = target.address().unwrap().clone();
+            let target = WatchKey { path: target, incarnation: None };
             let mut outgoing = OutgoingWatches::default();
             let watcher = Watcher::Actor { path: "/user/w".to_owned(), registration: 5 };
             assert_eq!(outgoing.open(target.clone(), watcher, TIMEOUT, 1), Some(1));
@@ -430,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn watch_on_downed_node_ends_only_after_link_closes() {
+    fn watch_on_removed_node_ends_only_after_link_closes() {
         let mut fixture = Fixture::new();
         fixture.link_up(1, 7);
         let node = UniqueAddress::new(fixture.peer.address.clone(), Uid::new(7));

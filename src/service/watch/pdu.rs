@@ -34,7 +34,7 @@ pub(super) struct TerminatedWire {
 }
 
 impl From<Terminated> for TerminatedWire {
-    fn from(Terminated { path, key, cause }: Terminated) -> Self {
+    fn from(Terminated { path, key, cause, .. }: Terminated) -> Self {
         let path = key.map_or_else(|| path.to_string(), |key| format!("{path}#{key}"));
         Self { path, cause }
     }
@@ -46,7 +46,7 @@ impl TryFrom<TerminatedWire> for Terminated {
     fn try_from(TerminatedWire { path, cause }: TerminatedWire) -> Result<Self, PathError> {
         let (path, key) =
             path.split_once('#').map_or((&*path, None), |(path, key)| (path, Some(key)));
-        Ok(Self { path: path.parse()?, key: key.map(Arc::from), cause })
+        Ok(Self { path: path.parse()?, key: key.map(Arc::from), cause, incarnation: None })
     }
 }
 
@@ -86,7 +86,8 @@ mod tests {
         ];
         for (index, cause) in (0..).zip(causes) {
             assert_eq!(bytes(&WatchPdu::Ended { number: 7, cause }), [2, 7, index]);
-            let terminated = Terminated { path: "/a".parse().unwrap(), key: None, cause };
+            let path = "/a".parse().unwrap();
+            let terminated = Terminated { path, key: None, cause, incarnation: Some(12) };
             assert_eq!(bytes(&terminated), [2, b'/', b'a', index]);
         }
     }
@@ -95,8 +96,8 @@ mod tests {
     fn terminated_round_trips_entity_key() {
         for key in [None, Some("ada"), Some(""), Some("#a/#b")] {
             let key = key.map(Arc::from);
-            let terminated =
-                Terminated { path: "/entity/a".parse().unwrap(), key, cause: Cause::Stopped };
+            let path = "/entity/a".parse().unwrap();
+            let terminated = Terminated { path, key, cause: Cause::Stopped, incarnation: None };
             let decoded: Terminated = Bincode::decode(&bytes(&terminated)).unwrap();
             assert_eq!(decoded, terminated);
         }

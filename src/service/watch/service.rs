@@ -7,6 +7,7 @@ use std::future::Future;
 use std::mem;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
+use std::task::Poll;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -14,20 +15,22 @@ use tokio::sync::oneshot;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::incoming::{IncomingWatches, RemoteWatcher};
-use super::outgoing::{OutgoingWatches, PeerView, SERVICE_PATH, Step, Watcher};
+use super::mailbox::PduMailbox;
+use super::notice::{Recipient, TERMINATED_WIRE_NAME, deliver_terminated};
+use super::outgoing::{OutgoingWatches, PeerView, SERVICE_PATH, Step, WatchKey, Watcher};
 use super::pdu::WatchPdu;
 use super::{Cause, Terminated, WatchError};
-use crate::address::Address;
+use crate::address::{Address, UniqueAddress};
 use crate::association::AssociationState;
-use crate::codec::RemoteMessage;
+use crate::deterministic::HashMap;
 use crate::event::NodeEvent;
 use crate::membership::{ClusterEvent, Member, MemberStatus, Phase};
 use crate::node::clock::now;
 use crate::node::cluster::{Cluster, ClusterUpdate, ClusterUpdates};
 use crate::node::core::Core;
-use crate::node::hooks;
 use crate::node::mailbox::directory::RegistrationState;
-use crate::node::mailbox::route::Acceptor;
+use crate::node::mailbox::route::{Acceptor, Leftover, acceptor};
+use crate::node::mailbox::services::Turnover;
 use crate::node::{Context, EventStream, Observed, RemoteRef, TellError};
 use crate::path::ActorPath;
 use crate::service::pause::PauseDetector;
@@ -38,6 +41,11 @@ pub(super) struct WatchService {
     core: Weak<Core>,
     cluster: Cluster,
     tables: Mutex<Tables>,
+    /// The actors that are releasing their paths, and whose watchers are not yet notified.
+    ///
+    /// The lock is held from the decision to send `Ended` until the message is queued. Each new
+    /// registration takes the lock, so its actor cannot overtake the message. Lock before `tables`.
+    stopping: Mutex<HashMap<Box<str>, Stopping>>,
     /// Whether the monitor task is running. The task starts with the first watch.
     is_started: AtomicBool,
 }
@@ -48,6 +56,13 @@ struct Tables {
     incoming: IncomingWatches,
     /// Whether the node has stopped. No terminations are reported after that point.
     is_stopped: bool,
+}
+
+/// An actor that has handled its last message.
+#[derive(Debug, Clone, Copy)]
+struct Stopping {
+    registration: u64,
+    has_panicked: bool,
 }
 
 /// A guard owned by the monitor task, which fails all awaited watches when the node stops.
@@ -65,11 +80,24 @@ pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Accep
         core: Arc::downgrade(core),
         cluster: cluster.clone(),
         tables: Mutex::default(),
+        stopping: Mutex::default(),
         is_started: AtomicBool::new(false),
     });
     core.slots.insert(Arc::clone(&watches));
-    hooks::on_end(core, &watches, WatchService::registration_ended);
-    hooks::service_acceptor(&watches, |watches, pdu, from, _| watches.handle(pdu, from))
+    let services = core.directory.services();
+    let weak = Arc::downgrade(&watches);
+    services.on_end(Arc::new(move |registered, has_panicked| {
+        if let Some(watches) = weak.upgrade() {
+            watches.registration_ended(registered, has_panicked);
+        }
+    }));
+    let weak = Arc::downgrade(&watches);
+    services.on_turnover(move |turnover| {
+        if let Some(watches) = weak.upgrade() {
+            watches.handle_turnover(turnover);
+        }
+    });
+    Some(acceptor::<WatchPdu>(Arc::new(PduMailbox(Arc::downgrade(&watches)))))
 }
 
 impl WatchService {
@@ -82,10 +110,11 @@ impl WatchService {
     pub(super) fn watch(
         self: &Arc<Self>,
         actor: &RemoteRef,
+        incarnation: Option<u64>,
         timeout: Option<Duration>,
     ) -> impl Future<Output = Result<Terminated, WatchError>> + Send + use<> {
         let (sender, receiver) = oneshot::channel();
-        let opened = self.open_guarded(actor, Watcher::Task(sender), timeout);
+        let opened = self.open_guarded(actor, incarnation, Watcher::Task(sender), timeout);
         async move {
             let _guard = opened?;
             let terminated = receiver.await.map_err(|_| WatchError::Stopped)?;
@@ -99,11 +128,14 @@ impl WatchService {
     }
 
     /// Returns an error if the local actor `watcher` does not accept `Terminated`.
-    pub(super) fn check_accepts(&self, watcher: &Context) -> Result<(), WatchError> {
+    pub(super) fn check_accepts(watcher: &Context) -> Result<(), WatchError> {
         let core = watcher.core();
         let path = watcher.path();
         let codec = core.registry.find(TERMINATED_WIRE_NAME);
-        if core.directory.accepts(path.local(), codec, &core.observers, core.peers.local()) {
+        // The second condition covers entities, which have no built-in mailbox.
+        if Recipient::find(core, path.local(), watcher.registration()).is_some()
+            || core.directory.accepts(path.local(), codec, &core.observers, core.peers.local())
+        {
             Ok(())
         } else {
             Err(WatchError::NotAccepted { path: path.clone() })
@@ -115,20 +147,28 @@ impl WatchService {
         self: &Arc<Self>,
         watcher: &Context,
         actor: &RemoteRef,
+        incarnation: Option<u64>,
         timeout: Option<Duration>,
     ) -> Result<(), WatchError> {
         let path = watcher.path();
         let registration = watcher.registration();
-        if self.tables.lock().outgoing.find(registration, actor.path()).is_none() {
+        let key = WatchKey { path: actor.path().clone(), incarnation };
+        if self.tables.lock().outgoing.find(registration, &key).is_none() {
             let path = path.local().to_owned();
-            self.open(actor, Watcher::Actor { path, registration }, timeout)?;
+            self.open(actor, incarnation, Watcher::Actor { path, registration }, timeout)?;
         }
         Ok(())
     }
 
     /// Cancels a watch held by a local actor.
-    pub(super) fn unwatch_for(&self, watcher: &Context, actor: &RemoteRef) {
-        let number = self.tables.lock().outgoing.find(watcher.registration(), actor.path());
+    pub(super) fn unwatch_for(
+        &self,
+        watcher: &Context,
+        actor: &RemoteRef,
+        incarnation: Option<u64>,
+    ) {
+        let key = WatchKey { path: actor.path().clone(), incarnation };
+        let number = self.tables.lock().outgoing.find(watcher.registration(), &key);
         if let Some(number) = number {
             self.close(number);
         }
@@ -138,16 +178,18 @@ impl WatchService {
     pub(super) fn open_guarded(
         self: &Arc<Self>,
         actor: &RemoteRef,
+        incarnation: Option<u64>,
         watcher: Watcher,
         timeout: Option<Duration>,
     ) -> Result<WatchGuard, WatchError> {
-        let number = self.open(actor, watcher, timeout)?;
+        let number = self.open(actor, incarnation, watcher, timeout)?;
         Ok(WatchGuard { watches: Arc::clone(self), number })
     }
 
     fn open(
         self: &Arc<Self>,
         actor: &RemoteRef,
+        incarnation: Option<u64>,
         watcher: Watcher,
         timeout: Option<Duration>,
     ) -> Result<u64, WatchError> {
@@ -166,7 +208,8 @@ impl WatchService {
             if tables.is_stopped {
                 return Err(WatchError::Stopped);
             }
-            let opened = tables.outgoing.open(actor.path().clone(), watcher, timeout, limit);
+            let key = WatchKey { path: actor.path().clone(), incarnation };
+            let opened = tables.outgoing.open(key, watcher, timeout, limit);
             let number = opened.ok_or(WatchError::TooMany { limit })?;
             // Read the peer's state after inserting the watch, so that the monitor task handles any
             // later change.
@@ -188,11 +231,12 @@ impl WatchService {
 
     /// Handles a watch message from a node. `from` is the full path on whose behalf the message was
     /// sent.
-    fn handle(self: &Arc<Self>, pdu: WatchPdu, from: &ActorPath) {
+    pub(super) fn handle(self: &Arc<Self>, pdu: WatchPdu, from: &ActorPath) {
         let Some((core, node)) = self.core.upgrade().zip(from.address()) else { return };
         match pdu {
             WatchPdu::Watch { number, path, registration } => {
                 self.ensure_started(&core);
+                let _stopping = self.stopping.lock();
                 match self.add_incoming(&core, from, number, &path, registration) {
                     Ok(registration) => {
                         let service =
@@ -217,6 +261,41 @@ impl WatchService {
                 self.execute(&core, steps);
             }
         }
+    }
+
+    /// Ends a watch of a local actor, and puts the notice into its mailbox, ahead of the backlog.
+    /// Returns `Pending` and leaves the watch open if the mailbox is full.
+    pub(super) fn offer_notice(&self, from: &ActorPath, number: u64, cause: Cause) -> Poll<()> {
+        let prepare = || {
+            let core = self.core.upgrade()?;
+            let tables = self.tables.lock();
+            let (watcher, terminated) =
+                tables.outgoing.peek_ended(from.address()?, number, cause)?;
+            let Watcher::Actor { path, registration } = watcher else { return None };
+            let recipient = Recipient::find(&core, path, *registration)?;
+            drop(tables);
+            let prepared = recipient.prepare(&core, terminated);
+            Some((core, prepared))
+        };
+        let Some((core, (receipt, prepared))) = prepare() else { return Poll::Ready(()) };
+        let outcome = {
+            // Offer under the lock. Otherwise the actor could handle the notice, and watch the same
+            // path again while this watch still exists.
+            let mut tables = self.tables.lock();
+            if !tables.outgoing.contains(number) {
+                return Poll::Ready(());
+            }
+            let outcome = prepared.map_err(Leftover::Rejected).and_then(|pending| pending.offer());
+            if !matches!(outcome, Err(Leftover::Backlogged(_))) {
+                tables.outgoing.forget(number);
+            }
+            outcome
+        };
+        if matches!(outcome, Err(Leftover::Backlogged(_))) {
+            return Poll::Pending;
+        }
+        receipt.settle(&core, outcome);
+        Poll::Ready(())
     }
 
     /// Registers an incoming watch on the actor at `path`.
@@ -246,7 +325,9 @@ impl WatchService {
         let registration = registered.number;
         let path = from.clone();
         let activation = self.peer_view(core, node).link.unwrap_or_default();
-        let watcher = RemoteWatcher { registered, path, activation };
+        let polled = |acceptor: &dyn Acceptor| acceptor.needs_polling().then_some(());
+        let needs_polling = core.directory.find_in_acceptors(&registered, polled).is_some();
+        let watcher = RemoteWatcher { registered, path, activation, needs_polling };
         if tables.incoming.add(node, number, watcher, core.settings.outbox.max_watches) {
             Ok(registration)
         } else {
@@ -256,25 +337,62 @@ impl WatchService {
 
     /// Notifies all watchers that a registration has ended, and cancels the watches held by the
     /// terminated actor.
-    fn registration_ended(self: &Arc<Self>, registration: u64, has_panicked: bool) {
+    fn registration_ended(self: &Arc<Self>, registered: &RegistrationState, has_panicked: bool) {
         let Some(core) = self.core.upgrade() else { return };
+        let registration = registered.number;
+        {
+            let mut stopping = self.stopping.lock();
+            if stopping.get(registered.local()).is_some_and(|it| it.registration == registration) {
+                stopping.remove(registered.local());
+            }
+            self.notify_watchers(&core, Stopping { registration, has_panicked });
+        }
         let mut steps = Vec::new();
-        let watchers = {
-            let mut tables = self.tables.lock();
-            tables.outgoing.close_all_for(registration, &mut steps);
-            tables.incoming.remove_registration(registration)
-        };
-        let cause = termination_cause(&core, has_panicked);
+        self.tables.lock().outgoing.close_all_for(registration, &mut steps);
+        self.execute(&core, steps);
+    }
+
+    /// Ends the watches on an actor before its successor can send a message.
+    fn handle_turnover(self: &Arc<Self>, turnover: Turnover<'_>) {
+        if !self.is_started.load(Ordering::Acquire) {
+            return;
+        }
+        let Some(core) = self.core.upgrade() else { return };
+        match turnover {
+            Turnover::Stopping { registered, has_panicked } => {
+                let actor = Stopping { registration: registered.number, has_panicked };
+                let mut stopping = self.stopping.lock();
+                if let Some(other) = stopping.insert(registered.local().into(), actor) {
+                    self.notify_watchers(&core, other);
+                }
+            }
+            Turnover::Registered(path) => {
+                let mut stopping = self.stopping.lock();
+                if let Some(predecessor) = stopping.remove(path) {
+                    self.notify_watchers(&core, predecessor);
+                }
+            }
+            Turnover::PeerReplaced(previous) => {
+                let mut steps = Vec::new();
+                self.tables.lock().outgoing.handle_replaced(previous, &mut steps);
+                self.execute(&core, steps);
+            }
+        }
+    }
+
+    /// Sends `Ended` to the watchers of a local actor. The caller must have locked `stopping`.
+    fn notify_watchers(self: &Arc<Self>, core: &Arc<Core>, actor: Stopping) {
+        let watchers = self.tables.lock().incoming.remove_registration(actor.registration);
+        let cause = termination_cause(core, actor.has_panicked);
         for (number, RemoteWatcher { registered, path, .. }) in watchers {
-            let may_watch = |node| cause == Cause::NodeLeft || may_watch(&core, &registered, node);
+            let may_watch = |node| cause == Cause::NodeLeft || may_watch(core, &registered, node);
             // A watcher that has lost access to the actor gets the same answer as for a new watch.
             let is_allowed = path.address().is_some_and(may_watch);
             let cause = if is_allowed { cause } else { Cause::Unknown };
             // Send to the watcher's own path, so that the notification follows the actor's earlier
             // messages.
-            self.reply(&core, path, WatchPdu::Ended { number, cause });
+            self.reply(core, path, WatchPdu::Ended { number, cause });
         }
-        self.execute(&core, steps);
     }
 
     /// Starts the monitor task, unless the task is already running.
@@ -332,16 +450,16 @@ impl WatchService {
         }
     }
 
-    /// Polls for watched mailboxes whose receiver was dropped, because no event reports this case.
+    /// Polls for watched custom mailboxes whose receiver was dropped, which no event reports.
     fn poll_closed_mailboxes(self: &Arc<Self>, core: &Core) {
-        let watched = self.tables.lock().incoming.registrations();
+        let watched = self.tables.lock().incoming.polled_registrations();
         let is_closed = |watched: &Arc<RegistrationState>| {
             let current = core.directory.registered(watched.local());
             let is_registered = current.is_some_and(|current| current.number == watched.number);
             is_registered && core.directory.live_registration(watched.local()).is_none()
         };
         for registered in watched.into_iter().filter(is_closed) {
-            self.registration_ended(registered.number, false);
+            self.registration_ended(&registered, false);
         }
     }
 
@@ -364,8 +482,10 @@ impl WatchService {
     }
 
     fn handle_cluster_update(&self, update: ClusterUpdate) -> Changed {
-        let ClusterUpdate::Event(ClusterEvent::Removed { member, previous }) = update else {
-            return Changed::Nothing;
+        let (member, previous) = match update {
+            ClusterUpdate::Event(ClusterEvent::Downed(member)) => (member, MemberStatus::Down),
+            ClusterUpdate::Event(ClusterEvent::Removed { member, previous }) => (member, previous),
+            _ => return Changed::Nothing,
         };
         let has_left = matches!(previous, MemberStatus::Leaving | MemberStatus::Exiting);
         let cause = if has_left { Cause::NodeLeft } else { Cause::NodeDowned };
@@ -382,7 +502,10 @@ impl WatchService {
         let is_member = self.cluster.phase() == Phase::Member;
         let revoked = {
             let mut tables = self.tables.lock();
-            let peer = self.peer_view(core, node);
+            let mut peer = self.peer_view(core, node);
+            // `open` omits this check, so a new watch on a downed node ends at the next tick. A
+            // watcher that watches again after each notice therefore does not spin.
+            peer.is_downed = node != core.address() && self.is_downed(&peer);
             tables.incoming.remove_stale(node, peer.link);
             tables.outgoing.reconcile(now(), &peer, &mut steps);
             tables.incoming.remove_if(node, &|watcher| {
@@ -395,6 +518,16 @@ impl WatchService {
             self.reply(core, path, WatchPdu::Ended { number, cause: Cause::Unknown });
         }
         self.execute(core, steps);
+    }
+
+    /// Returns whether the cluster has downed the last known incarnation of a peer.
+    fn is_downed(&self, peer: &PeerView) -> bool {
+        let state = self.cluster.state();
+        let member = match peer.node {
+            Some(uid) => state.member(&UniqueAddress::new(peer.address.clone(), uid)),
+            None => state.members().iter().find(|member| *member.node().address() == peer.address),
+        };
+        member.is_some_and(|member| member.status() == MemberStatus::Down)
     }
 
     fn peer_view(&self, core: &Core, node: &Address) -> PeerView {
@@ -440,7 +573,7 @@ impl WatchService {
                     drop(sender.send(terminated));
                 }
                 Step::Notify(Watcher::Actor { path, registration }, terminated) => {
-                    deliver_terminated(core, &path, registration, &terminated);
+                    deliver_terminated(core, &path, registration, terminated);
                 }
             }
         }
@@ -494,24 +627,8 @@ fn termination_cause(core: &Core, has_panicked: bool) -> Cause {
     }
 }
 
-/// Delivers `Terminated` to a local watcher, if the watcher is still registered.
-pub(in crate::service) fn deliver_terminated(
-    core: &Arc<Core>,
-    path: &str,
-    registration: u64,
-    terminated: &Terminated,
-) {
-    let current = core.directory.registered(path);
-    let is_registered = current.is_some_and(|current| current.number == registration);
-    let to = path.parse().ok().filter(|_| is_registered);
-    let from = terminated.path.to_string();
-    if let Some(to) = to {
-        tell(core, to, &from, terminated.clone());
-    }
-}
-
 /// Sends a message on behalf of the path `from`. If the queue is full, a task waits for capacity.
-fn tell<M: RemoteMessage + Sync>(core: &Arc<Core>, to: ActorPath, from: &str, message: M) {
+fn tell(core: &Arc<Core>, to: ActorPath, from: &str, message: WatchPdu) {
     let Ok((path, peer)) = core.locate(to) else { return };
     let to = RemoteRef::new(Arc::clone(core), peer, path);
     match to.tell_as(Some(from), &message) {
@@ -548,8 +665,6 @@ impl Drop for WatchGuard {
     }
 }
 
-/// The wire name of [`Terminated`].
-const TERMINATED_WIRE_NAME: &str = "bincode:tellwire.v1.Terminated";
 /// The period of the tick that times out unreachable nodes and finds closed mailboxes.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// A longer gap between two iterations of the task is a process pause.

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tellwire::entity::Entities;
-use tellwire::node::Context;
+use tellwire::node::{Context, TypedPath};
 use tellwire::watch::WatchError;
-use tellwire::{Node, Terminated};
+use tellwire::{BoxError, Node, Terminated};
 use tokio::time::sleep;
 
 use super::{WAIT, settle, start};
@@ -26,6 +26,16 @@ enum WatcherMessage {
     /// far.
     Record(String),
     Terminated(Terminated),
+    WatchIncarnation(TypedPath<Session>),
+    UnwatchIncarnation(TypedPath<Session>),
+}
+
+tellwire::protocol! { Session, trait SessionActor { ping: u8 } }
+
+impl SessionActor for () {
+    async fn ping(&mut self, _: u8, _: &mut Context) -> Result<(), BoxError> {
+        Ok(())
+    }
 }
 
 tellwire::remote_messages! {
@@ -49,6 +59,8 @@ async fn record_and_watch(entries: &mut Vec<String>, message: WatcherMessage, cx
         WatcherMessage::WatchActor(path) => cx.watch(&cx.resolve(path).unwrap()).unwrap(),
         WatcherMessage::WatchEntity(key) => cx.watch(&cx.resolve_entity("g", &key)).unwrap(),
         WatcherMessage::Unwatch(path) => cx.unwatch(&cx.resolve(path).unwrap()),
+        WatcherMessage::WatchIncarnation(session) => cx.watch(&session).unwrap(),
+        WatcherMessage::UnwatchIncarnation(session) => cx.unwatch(&session),
         WatcherMessage::Stop => cx.stop(),
         WatcherMessage::Record(word) if !cx.is_ask() => entries.push(word),
         WatcherMessage::Record(_) => {}
@@ -141,6 +153,29 @@ async fn entity_keeps_its_watches_after_handoff() {
             "{key}"
         );
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn entity_keeps_the_incarnations_of_its_watches_after_handoff() {
+    let (network, _hosts) = start(3).await;
+    let nodes = network.nodes();
+    let node = &nodes[2];
+    let first = host(&nodes[0]);
+    settle(std::slice::from_ref(&first), &[16]).await;
+    let sessions = ["/user/a", "/user/b"].map(|path| node.serve(Session, path, || ()).spawn());
+    let [a, b] = sessions.map(Result::unwrap);
+    ask(node, "ada", WatcherMessage::WatchIncarnation(a.typed_path())).await;
+    ask(node, "ada", WatcherMessage::WatchIncarnation(b.typed_path())).await;
+    ask(node, "ada", WatcherMessage::WatchActor(b.path().to_string())).await;
+    let second = host(&nodes[1]);
+    first.stop(WAIT).await;
+    settle(&[second], &[16]).await;
+    sleep(Duration::from_secs(1)).await;
+    ask(node, "ada", WatcherMessage::UnwatchIncarnation(a.typed_path())).await;
+    a.stop();
+    b.stop();
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(wait_for_entries(node, "ada").await, ["/user/b: Stopped"; 2]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -7,7 +7,9 @@
 
 mod converting;
 mod encoded;
+mod local;
 
+use std::any::{Any, TypeId};
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::fmt;
@@ -20,7 +22,8 @@ use tokio::task;
 pub(crate) use self::converting::{ConvertingRoute, Original, charge};
 use self::encoded::EncodedRoute;
 pub(crate) use self::encoded::MAX_ENCODED;
-use crate::codec::{CodecEntry, Decode, RemoteMessage};
+pub(crate) use self::local::{LocalRoute, local_acceptor};
+use crate::codec::{Codec, CodecEntry, Decode, RemoteMessage};
 use crate::event::Reason;
 use crate::format::{Description, MessageCheck};
 use crate::node::mailbox::backlog::{Backlog, PendingMessage};
@@ -45,6 +48,11 @@ pub(crate) trait Acceptor: Send + Sync {
         observers: &Arc<Observers>,
         peer: &Arc<Peer>,
     ) -> Option<Box<dyn Route>>;
+
+    /// Returns the accepted type, if the acceptor has a single Rust type.
+    fn message_type(&self) -> Option<AcceptedType> {
+        None
+    }
 
     /// Finds the codec entry of a composite type. Codec registries do not contain composite types.
     fn codec_entry(&self, _wire_name: &str) -> Option<&'static CodecEntry> {
@@ -75,6 +83,34 @@ pub(crate) trait Acceptor: Send + Sync {
     /// Returns whether the actor is known to have stopped.
     fn is_gone(&self) -> bool {
         false
+    }
+
+    /// Returns whether [`is_gone`](Self::is_gone) can become `true`. No event reports that change.
+    fn needs_polling(&self) -> bool {
+        false
+    }
+
+    /// Returns a [`LocalRoute`], if the acceptor takes values of `message_type`.
+    fn local_route(&self, _message_type: TypeId) -> Option<Box<dyn Any>> {
+        None
+    }
+}
+
+/// The identity and the preferred wire name of an accepted message type.
+pub(crate) struct AcceptedType {
+    id: TypeId,
+    codec: &'static str,
+    pub(crate) manifest: &'static str,
+}
+
+impl AcceptedType {
+    fn of<M: RemoteMessage>() -> Self {
+        Self { id: TypeId::of::<M>(), codec: <M::Codec as Codec<M>>::NAME, manifest: M::MANIFEST }
+    }
+
+    /// Returns whether `other` is a different type with the same wire name.
+    pub(crate) fn collides_with(&self, other: &Self) -> bool {
+        self.manifest == other.manifest && self.codec == other.codec && self.id != other.id
     }
 }
 
@@ -171,12 +207,20 @@ impl<M: RemoteMessage> Acceptor for MailboxAcceptor<M> {
         self.mailbox.is_idle()
     }
 
+    fn message_type(&self) -> Option<AcceptedType> {
+        Some(AcceptedType::of::<M>())
+    }
+
     fn codec_entry(&self, wire_name: &str) -> Option<&'static CodecEntry> {
         M::ENTRY(wire_name)
     }
 
     fn is_gone(&self) -> bool {
         self.mailbox.is_gone()
+    }
+
+    fn needs_polling(&self) -> bool {
+        true
     }
 }
 
@@ -209,6 +253,10 @@ impl<M: RemoteMessage, T: Send + 'static, F: Convert<M, T>> Acceptor for InboxAc
         Some(Box::new(EncodedRoute::new(&self.inbox, source, self.convert.clone())?))
     }
 
+    fn message_type(&self) -> Option<AcceptedType> {
+        Some(AcceptedType::of::<M>())
+    }
+
     fn codec_entry(&self, wire_name: &str) -> Option<&'static CodecEntry> {
         M::ENTRY(wire_name)
     }
@@ -223,6 +271,10 @@ impl<M: RemoteMessage, T: Send + 'static, F: Convert<M, T>> Acceptor for InboxAc
 
     fn fetch_count_if_pending(&self) -> Option<u64> {
         self.inbox.swap_count_if_pending()
+    }
+
+    fn local_route(&self, message_type: TypeId) -> Option<Box<dyn Any>> {
+        LocalRoute::<M>::erased(message_type, &self.inbox, &self.convert)
     }
 }
 
@@ -333,6 +385,7 @@ impl<M: 'static, T: Send + 'static, F: Convert<M, T>> TypedRoute<M, T, F> {
     where
         M: RemoteMessage,
     {
+        let codec = codec.for_type::<M>();
         let mut route = Self::with_decoder(codec.decoder()?, codec, registered, mailbox, convert);
         route.decode.check = MessageCheck::new::<M>(codec);
         Some(route)

@@ -82,7 +82,7 @@ impl KindRegistry {
                     list.remove(&watched);
                 }
             }
-            deliver_terminated(&core, path.local(), actor, &terminated);
+            deliver_terminated(&core, path.local(), actor, terminated);
         });
     }
 
@@ -170,6 +170,9 @@ fn restore_watch(
         TargetName::Actor(path) => {
             let (path, peer) = core.locate(path.clone()).ok()?;
             Watch::from(&RemoteRef::new(Arc::clone(core), peer, path))
+        }
+        TargetName::Incarnation(path, incarnation) => {
+            Watch::for_incarnation(core, path, *incarnation).ok()?
         }
         TargetName::Entity { kind, key } => Watch::from(&entity_ref(core, kind, key)),
     };

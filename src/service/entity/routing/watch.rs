@@ -48,14 +48,20 @@ impl EntityRef {
             return Err(WatchError::Via);
         }
         let stopped = || WatchError::Stopped;
-        let with_key = |terminated| Terminated { key: Some(self.key().into()), ..terminated };
+        let with_key = |terminated| Terminated {
+            key: Some(self.key().into()),
+            incarnation: None,
+            ..terminated
+        };
+        let ended_at =
+            |path, cause| with_key(Terminated { path, key: None, cause, incarnation: None });
         let owner = self.wait_for_route(now() + RENEW_INTERVAL).await.ok().flatten();
         let Some(owner) = owner else {
             if core.tasks.closing.is_cancelled() {
                 return Err(stopped());
             }
             let path = format!("/entity/{}", self.kind()).parse().map_err(|_| stopped())?;
-            return Ok(with_key(Terminated { path, key: None, cause: Cause::Unknown }));
+            return Ok(ended_at(path, Cause::Unknown));
         };
         let path = owner.path().clone();
         let node = path.address().unwrap_or(core.address());
@@ -76,7 +82,7 @@ impl EntityRef {
             }
         };
         tokio::select! { biased;
-            cause = ended => Ok(with_key(Terminated { path, key: None, cause })),
+            cause = ended => Ok(ended_at(path, cause)),
             terminated = owner.watch() => terminated.map(with_key),
         }
     }

@@ -45,21 +45,47 @@ impl Watchlist {
     }
 
     /// Encodes the list for the entity's next owner.
+    ///
+    /// A watch on an incarnation becomes two entries for its path, and the second has the
+    /// incarnation in place of the seconds of a timeout. An older node ignores the second entry as
+    /// a duplicate. These pairs come first, so that no other entry can be mistaken for part of one.
     pub(crate) fn pack(&self) -> Encoded {
-        let targets = self
-            .0
-            .iter()
-            .map(|(watched, (unreachable_after, _))| (watched.clone(), *unreachable_after));
+        let mut targets = Targets::new();
+        let mut others = Targets::new();
+        for (watched, (unreachable_after, _)) in &self.0 {
+            if let TargetName::Incarnation(path, incarnation) = watched {
+                let name = TargetName::Actor(path.clone());
+                targets.push((name.clone(), *unreachable_after));
+                targets.push((name, Some(Duration::from_secs(*incarnation))));
+            } else {
+                others.push((watched.clone(), *unreachable_after));
+            }
+        }
+        targets.append(&mut others);
         let mut payload = Vec::new();
         // Encoding strings and durations cannot fail.
-        drop(Bincode::encode(&targets.collect::<Targets>(), &mut payload));
+        drop(Bincode::encode(&targets, &mut payload));
         Encoded { wire_name: WATCHES.to_owned(), payload }
     }
 }
 
 /// Decodes a transferred watch list. Returns `None` if the entry is not a valid watch list.
 pub(crate) fn unpack(state: &Encoded) -> Option<Targets> {
-    (state.wire_name == WATCHES).then(|| Bincode::decode(&state.payload).ok())?
+    let entries: Targets =
+        (state.wire_name == WATCHES).then(|| Bincode::decode(&state.payload).ok())??;
+    let mut entries = entries.into_iter().peekable();
+    let mut targets = Targets::new();
+    while let Some((watched, unreachable_after)) = entries.next() {
+        let duplicate = entries.next_if(|(next, _)| *next == watched);
+        let watched = match (watched, duplicate) {
+            (TargetName::Actor(path), Some((_, Some(incarnation)))) => {
+                TargetName::Incarnation(path, incarnation.as_secs())
+            }
+            (watched, _) => watched,
+        };
+        targets.push((watched, unreachable_after));
+    }
+    Some(targets)
 }
 
 /// The wire name of an entity's watch list, which is transferred alongside the entity's state.
