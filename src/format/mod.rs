@@ -7,6 +7,7 @@
 mod description;
 mod dropped;
 mod interned;
+mod reply;
 #[cfg(feature = "entities")]
 mod state;
 
@@ -21,6 +22,7 @@ pub(crate) use self::description::{Described, Description};
 pub(crate) use self::dropped::decode_watching;
 pub(crate) use self::dropped::{MessageCheck, check_decoding, decode_message};
 pub(crate) use self::interned::{Interned, Supplier};
+pub(crate) use self::reply::decode_success;
 #[cfg(feature = "entities")]
 pub(crate) use self::state::{State, check_encoded, decode_state, encode_state};
 pub(crate) use crate::codec::format::{Conversion, Descriptor, KeptFields, LocalTypes, Usage};
@@ -50,7 +52,10 @@ fn spellings<M: RemoteMessage>() -> [&'static str; 3] {
     }
     // Tracing runs the type's code, so it must not hold the lock.
     let descriptor = const { Descriptor::of::<M>() };
-    let formats = [descriptor.format(), stored_format::<M>(), descriptor.sent_format()];
+    // A composite may prefer another encoding than bincode.
+    let preferred = M::MADE.and_then(|_| M::ENCODINGS.first()?.first());
+    let sent = preferred.map_or(&descriptor, |encoding| encoding.descriptor()).sent_format();
+    let formats = [descriptor.format(), stored_format::<M>(), sent];
     *CACHE.write().entry(TypeId::of::<M>()).or_insert_with(|| formats.map(|it| &*it.leak()))
 }
 

@@ -1,14 +1,16 @@
 //! Changed types in a table without `evolve` and without a schema hash, in other codecs than
 //! bincode.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tellwire::Store;
 use tellwire::codec::guard::take_dropped;
-use tellwire::codec::{Codec, CodecEntry, CodecRegistry, RemoteMessage};
+use tellwire::codec::{Bincode, Codec, CodecEntry, CodecRegistry, RemoteMessage};
+use tellwire::entity::AskOnceError;
 use tellwire::event::Reason;
 use tellwire::group::Published;
 use tellwire::node::{AskError, Context, NodeBuilder, Observed};
@@ -129,9 +131,86 @@ build!(
         Pay { a: u16, b: u16 },
     }
 );
+build!(
+    hashed,
+    Postcard,
+    { schema = 1 },
+    pub(super) enum Order {
+        Pay { to: u16, from: u16 },
+    }
+);
+build!(
+    migrating,
+    Json,
+    { codecs = [MessagePack, Json, Bincode] },
+    pub(super) struct Order {
+        pub(super) note: Option<u8>,
+        pub(super) tip: Option<u8>,
+    }
+);
+build!(
+    turned,
+    Json,
+    {},
+    pub(super) struct Order {
+        pub(super) tip: Option<u8>,
+        pub(super) note: Option<u8>,
+    }
+);
+build!(
+    turned_bincode,
+    Bincode,
+    {},
+    pub(super) struct Order {
+        pub(super) tip: Option<u8>,
+        pub(super) note: Option<u8>,
+    }
+);
+build!(
+    turned_renamed,
+    Json,
+    {},
+    pub(super) struct Order {
+        pub(super) tip: Option<u8>,
+        pub(super) memo: Option<u8>,
+    }
+);
+build!(
+    wider,
+    Json,
+    {},
+    pub(super) enum Order {
+        Buy { note: Option<u8>, tip: u8 },
+    }
+);
+build!(
+    unwritten_field,
+    Json,
+    {},
+    pub(super) enum Order {
+        Buy {
+            #[serde(skip_serializing)]
+            note: Option<u8>,
+        },
+    }
+);
+build!(
+    unwritten_variant,
+    Json,
+    {},
+    pub(super) enum Order {
+        #[serde(skip_serializing)]
+        Buy { note: Option<u8> },
+    }
+);
 
 const OLD: old::Order = old::Order { note: Some(7) };
 const PAY: pay::Order = pay::Order::Pay { from: 1, to: 2 };
+
+async fn start(builds: [&'static [CodecEntry]; 2]) -> Network {
+    let each = move |index: usize, builder: NodeBuilder| builder.codecs(builds[index]);
+    Network::builder(2).seeds([0]).each(each).start().await.unwrap()
+}
 
 /// Sends a value to a node of another build as a tell, an ask, a reply, a composite reply, a
 /// stream, a publication and a shared value. Returns what has arrived, which must not depend on the
@@ -141,8 +220,7 @@ where
     S: RemoteMessage + Serialize + DeserializeOwned + Clone + Sync,
     R: RemoteMessage + Serialize + DeserializeOwned + Clone + PartialEq + Debug + Sync,
 {
-    let each = move |index: usize, builder: NodeBuilder| builder.codecs(builds[index]);
-    let network = Network::builder(2).seeds([0]).each(each).start().await.unwrap();
+    let network = start(builds).await;
     let nodes = network.nodes();
     let (sender, receiver) = (&nodes[0], &nodes[1]);
     let mut letters = receiver.dead_letters();
@@ -262,6 +340,110 @@ async fn postcard_type_by_position_is_not_compared() {
     assert_eq!(transfer([positional::TABLE, pay::TABLE], order).await, Ok(PAY));
 }
 
+/// Sends a list to a node of another build as an ask, an idempotent ask, a publication, a shared
+/// value and a reply. Returns the element that has arrived in each way.
+async fn transfer_list<S, R>(builds: [&'static [CodecEntry]; 2], sent: S) -> [Option<R>; 5]
+where
+    S: RemoteMessage + Serialize + DeserializeOwned + Clone + Sync,
+    R: RemoteMessage + Serialize + DeserializeOwned + Clone + Sync,
+{
+    let network = start(builds).await;
+    let nodes = network.nodes();
+    let (sender, receiver) = (&nodes[0], &nodes[1]);
+    let sent = vec![sent];
+    let (arrivals, mut arrived) = tokio::sync::mpsc::unbounded_channel();
+    let collect = move |_: &mut u8, orders: Vec<R>, cx: &mut Context| {
+        arrivals.send(orders).unwrap();
+        std::future::ready(cx.reply(&()))
+    };
+    let kind = receiver.entities_with("orders", 0, collect).shards(16);
+    let _host = kind.persist_in(&Store::in_memory()).start().unwrap();
+
+    let entity = sender.entity("orders", "ada");
+    let answer = entity.ask::<_, ()>(&sent, WAIT).await;
+    let asked = answer.ok().map(|()| arrived.try_recv().unwrap());
+    let answer = entity.ask_once::<_, ()>("once", &sent, WAIT).await;
+    let asked_once = answer.ok().map(|()| arrived.try_recv().unwrap());
+    let mut subscription = receiver.group("orders").subscribe::<Vec<R>>().await.unwrap();
+    sleep(WAIT).await;
+    sender.group("orders").publish(&sent).unwrap();
+    let published = match timeout(WAIT, subscription.next()).await {
+        Ok(Some(Published::Message(orders))) => Some(orders),
+        _ => None,
+    };
+    sender.state("orders").set("last", &sent).unwrap();
+    sleep(WAIT).await;
+    let shared = receiver.state("orders").get("last").ok().flatten();
+    let reply = move |(): (), cx: &mut Context| {
+        cx.reply(&sent).unwrap();
+        std::future::ready(())
+    };
+    sender.spawn("/user/source", reply).unwrap();
+    let source = receiver.resolve(sender.path("/user/source").unwrap()).unwrap();
+    let replied = source.ask(&(), WAIT).await.ok();
+    [asked, asked_once, published, shared, replied].map(|orders: Option<Vec<R>>| orders?.pop())
+}
+
+/// The peer lacks the preferred codec of the part, so the list is sent in bincode.
+#[tokio::test(start_paused = true)]
+async fn reordered_part_of_a_composite_in_bincode_is_read_by_name() {
+    let sent = migrating::Order { note: Some(7), tip: Some(1) };
+    let read = transfer_list([migrating::TABLE, turned::TABLE], sent.clone()).await;
+    assert_eq!(read, [const { Some(turned::Order { note: Some(7), tip: Some(1) }) }; 5]);
+    let read = transfer_list([migrating::TABLE, turned_bincode::TABLE], sent).await;
+    assert_eq!(read, [const { Some(turned_bincode::Order { note: Some(7), tip: Some(1) }) }; 5]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn reordered_bincode_part_is_read_by_name_as_a_json_type() {
+    let sent = turned_bincode::Order { note: Some(7), tip: Some(1) };
+    let read = transfer_list([turned_bincode::TABLE, extended::TABLE], sent).await;
+    assert_eq!(read, [const { Some(extended::Order { note: Some(7), tip: Some(1) }) }; 5]);
+}
+
+/// An idempotent ask and a publication contain the list in both of its encodings.
+#[tokio::test(start_paused = true)]
+async fn refused_part_of_a_composite_is_not_read_by_position_instead() {
+    let sent = extended::Order { note: Some(7), tip: Some(1) };
+    let read = transfer_list([extended::TABLE, turned_renamed::TABLE], sent).await;
+    assert_eq!(read, [const { None::<turned_renamed::Order> }; 5]);
+    let read = transfer_list([pay::TABLE, swapped::TABLE], PAY).await;
+    assert_eq!(read, [const { None::<swapped::Order> }; 5]);
+    assert_eq!(transfer_list([pay::TABLE, pay::TABLE], PAY).await, [const { Some(PAY) }; 5]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn reordered_postcard_reply_of_an_idempotent_ask_is_refused() {
+    let network = start([pay::TABLE, hashed::TABLE]).await;
+    let nodes = network.nodes();
+    let reply = async |_: &mut u8, (): (), cx: &mut Context| cx.reply(&PAY);
+    let kind = nodes[0].entities_with("orders", 0, reply).shards(16);
+    let _host = kind.persist_in(&Store::in_memory()).start().unwrap();
+    // The second call gets the reply from the store.
+    for _ in 0..2 {
+        let entity = nodes[1].entity("orders", "ada");
+        let reply = entity.ask_once::<_, hashed::Order>("once", &(), WAIT).await;
+        assert!(matches!(reply, Err(AskOnceError::Reply(_))), "{reply:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn field_can_be_added_to_a_variant_that_the_receiver_does_not_write() {
+    let sent = wider::Order::Buy { note: Some(7), tip: 1 };
+    let read = transfer([wider::TABLE, unwritten_field::TABLE], sent.clone()).await;
+    assert_eq!(read, Ok(unwritten_field::Order::Buy { note: Some(7) }));
+
+    let network = start([wider::TABLE, unwritten_variant::TABLE]).await;
+    let nodes = network.nodes();
+    let reply = |unwritten_variant::Order::Buy { note }, cx: &mut Context| {
+        cx.reply(&note).unwrap();
+        std::future::ready(())
+    };
+    nodes[1].spawn("/user/orders", reply).unwrap();
+    let orders = nodes[0].resolve(nodes[1].path("/user/orders").unwrap()).unwrap();
+    assert_eq!(orders.ask(&sent, WAIT).await, Ok(Some(7_u8)));
+}
+
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "type")]
 enum Event {
@@ -334,5 +516,33 @@ fn field_that_has_moved_to_the_next_record_needs_the_check() {
     let moved = br#"{"type":"Moved","to":{"x":1,"y":2},"tags":{},"steps":[]}"#;
     take_dropped();
     <Json as Codec<Event>>::decode(moved).unwrap();
+    assert!(take_dropped());
+}
+
+#[test]
+fn buffered_keys_in_another_order_need_no_check() {
+    #[derive(Serialize, Deserialize)]
+    struct Labeled {
+        #[serde(flatten)]
+        points: HashMap<String, Point>,
+    }
+
+    let points = (0..32).map(|x| (format!("p{x}"), Point { x: Some(x) })).collect();
+    assert!(!needs_check::<_, Json>(&Labeled { points }));
+    let moved = br#"{"steps":[],"tags":{"b":1,"a":2},"y":2,"to":{"x":1},"type":"Moved"}"#;
+    <Json as Codec<Event>>::decode(moved).unwrap();
+    assert!(!take_dropped());
+}
+
+#[test]
+fn keys_that_two_records_have_exchanged_need_the_check() {
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    enum Line {
+        Drawn { from: Point, to: old::Order },
+    }
+
+    take_dropped();
+    <Json as Codec<Line>>::decode(br#"{"type":"Drawn","from":{"note":1},"to":{"x":2}}"#).unwrap();
     assert!(take_dropped());
 }

@@ -43,7 +43,7 @@ pub(super) use self::ignored::{Ignored, watch_ignored};
 pub(super) use self::keys::confirm_keys;
 #[doc(hidden)]
 pub use self::keys::take_dropped;
-use self::keys::{Expected, Keys};
+use self::keys::{Expected, Keys, Record};
 use self::location::ErrorLocation;
 use super::{CodecFault, shorten};
 
@@ -718,13 +718,13 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Elements<'_, A> {
 struct Entries<'g, A> {
     elements: Elements<'g, A>,
     expected: Expected,
-    has_keys: bool,
+    record: Record,
 }
 
 impl<'g, A> Entries<'g, A> {
     #[inline]
     fn new(inner: A, level: Level<'g>, expected: Expected) -> Self {
-        Self { elements: Elements::new(inner, level), expected, has_keys: false }
+        Self { elements: Elements::new(inner, level), expected, record: Record::default() }
     }
 }
 
@@ -738,11 +738,10 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Entries<'_, A> {
     ) -> Result<Option<S::Value>, A::Error> {
         self.elements.charge_next::<S::Value, _>()?;
         let keys = &self.elements.fields.level.guard.keys;
-        keys.expect(self.expected);
-        let key = self.elements.fields.next_key_seed(seed);
-        self.has_keys |= keys.expect(Expected::Nothing);
-        if self.has_keys && matches!(key, Ok(None)) {
-            keys.end_record();
+        let read = || self.elements.fields.next_key_seed(seed);
+        let key = keys.read_key(&mut self.record, self.expected, read);
+        if matches!(key, Ok(None)) {
+            keys.end_record(&mut self.record);
         }
         key
     }

@@ -71,7 +71,7 @@ use super::CodecEntry;
 /// | `evolve` | Lets the type change in place: builds match fields and variants by name, and do not compare schema hashes. |
 /// | `ignore("coupon", "lines.discount")` | Discards these fields, which the type no longer has. Implies `evolve`. |
 /// | `earlier = "…"` | Gives the [format](crate::codec::stored_format) of values that were stored without a layout. A schema hash in it also declares that the parts which cannot be traced are unchanged since that hash. |
-/// | `by_position` | Accepts a bincode type with an incomplete layout, or a stored Postcard type without a schema hash. Nodes do not compare the layouts of such a Postcard type. A change of either type can be misread. |
+/// | `by_position` | Accepts a bincode type with an incomplete layout, or a stored Postcard type without a schema hash. Nodes do not compare the layouts of such a type unless it is a bincode type. A change of either type can be misread. |
 /// | `until understood "shop.v1.AddItem" => AddItemV1` | Sends the given older version to each peer that is not known to accept this version. |
 ///
 /// # Unknown fields in JSON, MessagePack and CBOR
@@ -111,7 +111,8 @@ use super::CodecEntry;
 ///   that name which they lacked, even if that field is computed or has an alias.
 /// - A value that the type reads but cannot write, such as a variant with `skip_serializing`, is
 ///   refused if it has an unknown field. In a tagged enum or under `flatten`, the entries of a map
-///   that takes values of any type then look unknown, unless `ignore` lists the map.
+///   that takes values of any type then look unknown, unless `ignore` lists the map. If neither
+///   build declares `evolve`, such a message is not checked, so a renamed field needs an alias.
 /// - A field with both `skip_deserializing` and `skip_serializing_if` looks unknown when it is
 ///   written. The turn that would store it fails, unless `ignore` lists the field.
 /// - A variant is recognized by its name, so a catch-all variant whose name starts with a digit, or

@@ -2,7 +2,7 @@
 //!
 //! A composite is encoded in bincode if its parts are, and as a fallback for any other composite.
 //! Bincode writes values consecutively, so each part can be encoded and decoded separately, in its
-//! own version.
+//! own version. The sender announces the layout of each part, whichever codec its type prefers.
 
 use std::fmt;
 
@@ -10,6 +10,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::bincode::{ReadError, Values};
+use super::layout::Traceable;
 use super::{Bincode, Codec, CodecFault};
 
 /// The encoder and decoder for messages of type `M` inside a `Result`, `Option` or `Vec`.
@@ -19,6 +20,7 @@ use super::{Bincode, Codec, CodecFault};
 pub struct Part<M> {
     pub(super) write: Write<M>,
     pub(super) read: Read<M>,
+    pub(super) layout: Traceable,
 }
 
 /// A function that appends an encoded part to a buffer.
@@ -30,7 +32,11 @@ impl<M: Serialize + DeserializeOwned> Part<M> {
     /// Returns the part encoding for a serde type.
     #[must_use]
     pub const fn of_serde() -> Self {
-        Self { write: <Bincode as Codec<M>>::encode, read: |values| values.read() }
+        Self {
+            write: <Bincode as Codec<M>>::encode,
+            read: |values| values.read(),
+            layout: Traceable::of::<M>(),
+        }
     }
 }
 

@@ -47,6 +47,9 @@ pub(super) struct Reader {
     pub(super) reencode: Reencode,
     /// The paths of the fields that the build discards.
     pub(super) ignored: Vec<String>,
+    /// Whether a value passes if the type cannot write it. In such a value, an added field cannot
+    /// be told from a renamed one.
+    pub(super) accepts_unwritable: bool,
 }
 
 impl Reader {
@@ -54,6 +57,7 @@ impl Reader {
     pub(super) fn inspect(&self, rule: Rule, bytes: &[u8]) -> Option<Finding> {
         let when = if rule == Rule::UnknownOrMissing { When::Always } else { When::Skipped };
         let written = match catch_panic(|| (self.reencode)(bytes, when)) {
+            Err(CodecFault::Encode(_)) if self.accepts_unwritable => return None,
             Err(CodecFault::Encode(_)) => return self.inspect_unwritable(bytes),
             result => result.ok()??,
         };

@@ -161,7 +161,12 @@ impl FieldCheck {
             let checked = |manifest: &str| {
                 // tellwire keeps its own messages compatible.
                 let is_exempt = usage == Usage::Message && manifest.starts_with("tellwire.v");
-                Checked::new(find(codec, manifest).filter(|_| !is_exempt)?, syntax)
+                let local = find(codec, manifest).filter(|_| !is_exempt)?;
+                let is_marked = local.evolution.is_marked
+                    || parse(format).any(|it| it.manifest == manifest && it.is_marked);
+                let mut checked = Checked::new(local, syntax)?;
+                checked.reader.accepts_unwritable = usage == Usage::Message && !is_marked;
+                Some(checked)
             };
             match &shape {
                 Some(shape) => types.extend(shape.manifests().into_iter().filter_map(checked)),
@@ -208,7 +213,10 @@ impl Checked {
     fn new(local: Descriptor, syntax: Syntax) -> Option<Self> {
         let reencode = local.reencode?;
         let ignored = local.evolution.ignored.iter().map(|path| path.trim().to_owned()).collect();
-        Some(Self { local, reader: Reader { syntax, reencode, ignored } })
+        Some(Self {
+            local,
+            reader: Reader { syntax, reencode, ignored, accepts_unwritable: false },
+        })
     }
 
     fn inspect(&self, rule: Rule, bytes: &[u8]) -> Option<Found<'_>> {

@@ -21,6 +21,8 @@ pub struct Descriptor {
     /// Whether this is a version to which values are converted before they are sent.
     pub(in crate::codec) is_older: bool,
     traceable: Option<Traceable>,
+    /// The layout of the type inside a composite that is written in bincode.
+    traceable_part: Option<Traceable>,
     /// The function through which the fields are checked, if the codec writes their names.
     pub(in crate::codec) reencode: Option<Reencode>,
 }
@@ -85,6 +87,7 @@ impl Descriptor {
             parts: None,
             is_older: false,
             traceable: None,
+            traceable_part: None,
             reencode: None,
         }
     }
@@ -104,12 +107,16 @@ impl Descriptor {
 
     pub(in crate::codec) const fn new<M, C: Codec<M>>(manifest: &'static str) -> Self {
         // tellwire's own types never change, and a composite is described by its parts.
-        let traceable = match manifest.as_bytes() {
-            [b't', b'e', b'l', b'l', b'w', b'i', b'r', b'e', b'.', b'v', ..] => None,
-            _ => C::LAYOUT,
+        let (traceable, traceable_part) = match manifest.as_bytes() {
+            [b't', b'e', b'l', b'l', b'w', b'i', b'r', b'e', b'.', b'v', ..] => (None, None),
+            // Tracing can panic, which must not end a program that has chosen another codec.
+            _ => match C::PART {
+                Some(part) if cfg!(panic = "unwind") => (C::LAYOUT, Some(part.layout)),
+                _ => (C::LAYOUT, None),
+            },
         };
         let reencode = Reencoder::<M, C>::FUNCTION;
-        Self { traceable, reencode, ..Self::untyped(C::NAME, manifest) }
+        Self { traceable, traceable_part, reencode, ..Self::untyped(C::NAME, manifest) }
     }
 
     /// Replaces the schema hash.
@@ -127,9 +134,16 @@ impl Descriptor {
             .trace()
     }
 
-    /// Returns the layout of a Postcard type, which nodes compare, but neither convert nor store.
+    /// Returns the layout of a Postcard type, which nodes compare, but do not convert.
     pub(super) fn compared_layout(&self) -> Option<&'static Traced> {
         self.traceable.filter(|_| !self.may_have_layout() && !self.is_by_position())?.trace()
+    }
+
+    /// Returns this type of another codec as a part of a composite that is written in bincode.
+    /// Returns `None` if such a part has no layout.
+    pub(super) fn as_bincode_part(&self) -> Option<Self> {
+        let part = Self { codec: BINCODE, traceable: self.traceable_part, reencode: None, ..*self };
+        (self.codec != BINCODE && !self.is_by_position() && part.traced().is_some()).then_some(part)
     }
 
     /// Returns whether a program that aborts on a panic traces the type. A type whose code unwraps
@@ -201,17 +215,23 @@ impl Descriptor {
     }
 
     /// Like [`format`](Self::format), but for a value that goes to another node. The result also
-    /// has the layouts of Postcard types.
+    /// has the layouts of Postcard types, and of all parts of a composite in bincode.
     #[must_use]
     pub fn sent_format(&self) -> String {
-        self.format_by(|local| match local.compared_layout() {
+        let mut format = self.format_by(|local| match local.compared_layout() {
             Some(traced) => Written {
                 layout_hash: Some(traced.hash()),
                 layout_text: Some(traced.text()),
                 ..local.written()
             },
             None => local.written(),
-        })
+        });
+        if self.codec == BINCODE {
+            for part in self.part_descriptors().iter().filter_map(Self::as_bincode_part) {
+                format = format!("{format} {}", part.written());
+            }
+        }
+        format
     }
 
     fn format_by(&self, written: fn(&Self) -> Written<'static>) -> String {
@@ -292,3 +312,5 @@ impl Evolution {
 pub(super) fn has_names(codec: &str) -> bool {
     matches!(codec, "json" | "messagepack" | "cbor")
 }
+
+pub(super) const BINCODE: &str = "bincode";

@@ -11,8 +11,8 @@
 //! layout hash contradicts it. Otherwise the value is decoded as it is, or refused if it is a
 //! stored or shared value of a type with `evolve`.
 //!
-//! A Postcard value has a layout only between nodes. The value is never converted, but refused
-//! unless its bytes can be decoded as they are.
+//! A Postcard value has a layout only between nodes and as a stored reply. The value is never
+//! converted, but refused unless its bytes can be decoded as they are.
 //!
 //! A value without the word `!exact` keeps the reading of plain bincode in some cases where a newer
 //! value is refused. `docs/reference/messages.md` lists those cases under "Values from earlier
@@ -21,7 +21,7 @@
 use super::FieldCheck;
 use super::cache::{self, Ignored, InvalidLayout};
 use super::conversion::{Conversion, Part, Treatment};
-use super::descriptor::{Descriptor, has_names};
+use super::descriptor::{BINCODE, Descriptor, has_names};
 use super::words::{Written, parse};
 use crate::codec::layout::{Matching, OpaqueParts, Policy, Rules, Traced, UnknownFields};
 use crate::codec::shape::Shape;
@@ -153,8 +153,13 @@ impl<'a> LocalTypes<'a> {
         let Some(value) = parse(format).next().filter(is_positional) else { return Vec::new() };
         let is_current = self.own.first().is_some_and(|own| own.manifest == value.manifest);
         let part = |manifest: &&str| {
-            let local = self.find(BINCODE, manifest)?;
             let written = parse(format).find(|it| (it.codec, it.manifest) == (BINCODE, manifest));
+            // A composite in bincode is decoded whichever codecs its parts have here.
+            let is_described_part = value.codec == BINCODE
+                && value.manifest != *manifest
+                && written.is_some_and(|it| it.layout_hash.is_some());
+            let in_other_codec = || is_described_part.then(|| self.find_as_part(manifest))?;
+            let local = self.find(BINCODE, manifest).or_else(in_other_codec)?;
             let mut planner =
                 PartPlanner::new(self.registry, written.unwrap_or_default(), local, usage);
             planner.builds.may_keep = is_current && *manifest == value.manifest;
@@ -205,6 +210,12 @@ impl<'a> LocalTypes<'a> {
         let own = self.own_types().find(|own| (own.codec, own.manifest) == (codec, manifest));
         let schema = own.and_then(|own| own.schema).or(registered.and_then(|it| it.schema));
         own.or(registered).map(|local| local.with_schema(schema))
+    }
+
+    fn find_as_part(&self, manifest: &str) -> Option<Descriptor> {
+        let registered = self.registry.iter().map(|entry| *entry.descriptor());
+        let types = self.own_types().chain(registered);
+        types.filter(|local| local.manifest == manifest).find_map(|local| local.as_bincode_part())
     }
 
     fn own_types(&self) -> impl Iterator<Item = Descriptor> {
@@ -346,7 +357,6 @@ fn writer_layout<'a>(
     }
 }
 
-const BINCODE: &str = "bincode";
 const NO_LAYOUT: &str = "the value was stored without a layout, which `evolve` needs; add `earlier \
     = \"…\"` with the format that `verify` or `codec::stored_format` gives for the unchanged type";
 const OTHER_POSITIONS: &str = "the writer's type has other fields or variants, or has them in \

@@ -1,13 +1,13 @@
 //! A cheap proof that a type which buffers its input has dropped no field.
 //!
 //! The guard cannot see what serde drops inside a tagged enum or under `flatten`. It therefore
-//! hashes the buffered keys in their order, with the end of each record. The decoded value is then
-//! serialized into the same hash, without an output. If the hashes are equal, the value has every
-//! key of the input, and a message needs no check of its fields.
+//! hashes the buffered keys with their nesting, but regardless of their order within a record. The
+//! decoded value is then serialized into the same hash, without an output. If the hashes are equal,
+//! the value has every key of the input, and a message needs no check of its fields.
 //!
 //! A struct or enum that is not buffered reports its ignored fields, so its keys are not hashed.
 //! The serializer recognizes such a type by its name. A wrong guess makes the hashes differ, and so
-//! does another order of the keys, as in a buffered `HashMap`. Both only cost the check.
+//! does another order of the records in a plain struct, map or set. Both only cost the check.
 
 mod written;
 
@@ -17,6 +17,7 @@ use serde::Serialize;
 
 use self::written::Writer;
 use crate::codec::{CodecFault, catch_panic};
+use crate::hash::spread;
 
 /// The keys of one decoding.
 #[derive(Debug, Default)]
@@ -38,6 +39,15 @@ pub(super) enum Expected {
     /// Only the name of a field, as in a struct with `flatten`.
     Name,
     Text,
+}
+
+/// A record whose entries are being hashed. The hash of an entry covers its key and its content.
+#[derive(Default)]
+pub(super) struct Record {
+    /// The hash of all that precedes the record, once the record has a buffered key.
+    outer: Option<u64>,
+    /// The sum over the finished entries, which does not depend on their order.
+    sum: u64,
 }
 
 /// The keys of a finished decoding.
@@ -90,10 +100,18 @@ impl Keys {
         self.has_buffered.set(true);
     }
 
-    /// Sets what the next text means. Returns whether the previous expectation has been met.
+    /// Runs `read` for the next key of a record.
     #[inline(always)]
-    pub(super) fn expect(&self, expected: Expected) -> bool {
-        self.expected.replace(expected) == Expected::Nothing
+    pub(super) fn read_key<T>(
+        &self,
+        record: &mut Record,
+        expected: Expected,
+        read: impl FnOnce() -> T,
+    ) -> T {
+        self.expected.set(expected);
+        let key = record.key(&self.hash, read);
+        self.expected.set(Expected::Nothing);
+        key
     }
 
     /// Hashes a text if it is a buffered key. `shape` is that of the type's request.
@@ -110,8 +128,8 @@ impl Keys {
     }
 
     #[inline(always)]
-    pub(super) fn end_record(&self) {
-        add_end(&self.hash);
+    pub(super) fn end_record(&self, record: &mut Record) {
+        record.end(&self.hash);
     }
 
     /// Ends a successful decoding. A buffered value is suspect until [`confirm_keys`] clears it.
@@ -125,6 +143,30 @@ impl Keys {
             };
             let is_suspect = MAY_HAVE_DROPPED.replace(true);
             UNCONFIRMED.set((!is_suspect).then_some(read));
+        }
+    }
+}
+
+impl Record {
+    /// Runs `visit` for a key, and begins an entry if `visit` has hashed the key.
+    #[inline(always)]
+    fn key<T>(&mut self, hash: &Cell<u64>, visit: impl FnOnce() -> T) -> T {
+        let before = hash.replace(0);
+        let result = visit();
+        if hash.get() == 0 {
+            hash.set(before);
+        } else if self.outer.is_some() {
+            self.sum = self.sum.wrapping_add(spread(before));
+        } else {
+            self.outer = Some(before);
+        }
+        result
+    }
+
+    #[inline(always)]
+    fn end(&mut self, hash: &Cell<u64>) {
+        if let Some(outer) = self.outer.take() {
+            hash.set(mix(!outer ^ self.sum.wrapping_add(spread(hash.get()))));
         }
     }
 }
@@ -155,11 +197,6 @@ fn add_key(hash: &Cell<u64>, key: &[u8]) {
         (None, _) => 1 << 32,
     };
     hash.set(mix(state ^ last).wrapping_add(key.len() as u64));
-}
-
-#[inline(always)]
-fn add_end(hash: &Cell<u64>) {
-    hash.set(mix(!hash.get()));
 }
 
 #[inline(always)]

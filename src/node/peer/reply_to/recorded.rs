@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::sync::{Arc, OnceLock};
 
 use super::ReplyTo;
-use crate::codec::{CodecError, RemoteMessage, encode_checked, encode_stored};
+use crate::codec::{CodecError, RemoteMessage, Success, encode_checked, encode_stored};
 use crate::format;
 use crate::node::diagnostics::check_round_trip;
 use crate::node::error::TellError;
@@ -120,12 +120,12 @@ impl Recorder {
             if format::is_listed(&self.accepted, encoding.codec(), encoding.manifest()) {
                 encode_checked(encoding, reply, &mut payload)?;
                 check_round_trip(reply, encoding.codec(), encoding.manifest(), &payload)?;
-                return Ok((encoding.descriptor().format(), payload));
+                return Ok((encoding.descriptor().sent_format(), payload));
             }
         }
         let codec = encode_stored(reply, &mut payload)?;
         check_round_trip(reply, codec, R::MANIFEST, &payload)?;
-        Ok((format::with_codec::<R>(codec), payload))
+        Ok((Success::<R>::name_refusal(format::with_codec::<R>(codec)), payload))
     }
 
     /// Returns whether the reader accepts an encoded reply. A reader without a list is typed code,

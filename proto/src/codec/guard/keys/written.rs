@@ -5,7 +5,7 @@ use std::fmt::{Display, Error};
 
 use serde::ser::{self, Serialize, Serializer};
 
-use super::{Read, add_end, add_key, bit};
+use super::{Read, Record, add_key, bit};
 
 #[derive(Clone, Copy)]
 pub(super) struct Writer<'a> {
@@ -26,9 +26,9 @@ enum Place {
 
 pub(super) struct Container<'a> {
     content: Writer<'a>,
-    has_keys: bool,
-    /// Whether the container is the content of a buffered variant, which is a record with one key.
-    is_variant: bool,
+    record: Record,
+    /// The record around the content of a buffered variant, whose only key is the variant's name.
+    variant: Record,
 }
 
 impl<'a> Writer<'a> {
@@ -40,7 +40,8 @@ impl<'a> Writer<'a> {
     #[inline(always)]
     fn container(self, is_buffered: bool) -> Container<'a> {
         let place = if is_buffered { Place::Buffered } else { Place::Plain };
-        Container { content: Self { place, ..self }, has_keys: false, is_variant: false }
+        let content = Self { place, ..self };
+        Container { content, record: Record::default(), variant: Record::default() }
     }
 
     #[inline(always)]
@@ -50,11 +51,12 @@ impl<'a> Writer<'a> {
 
     #[inline(always)]
     fn variant(self, name: Name, variant: Name) -> Container<'a> {
-        let is_variant = self.is_buffered(name);
-        if is_variant {
-            add_key(self.hash, variant.as_bytes());
+        let is_buffered = self.is_buffered(name);
+        let mut container = self.container(is_buffered);
+        if is_buffered {
+            container.variant.key(self.hash, || add_key(self.hash, variant.as_bytes()));
         }
-        Container { is_variant, ..self.container(is_variant) }
+        container
     }
 }
 
@@ -69,29 +71,23 @@ impl Container<'_> {
         if self.content.place == Place::Plain {
             return Ok(());
         }
-        let before = self.content.hash.get();
-        key.serialize(Writer { place: Place::Key, ..self.content })?;
-        self.has_keys |= self.content.hash.get() != before;
-        Ok(())
+        let writer = Writer { place: Place::Key, ..self.content };
+        self.record.key(writer.hash, || key.serialize(writer))
     }
 
     #[inline(always)]
     fn field<T: Serialize + ?Sized>(&mut self, name: Name, value: &T) -> Result<(), Error> {
         if self.content.place == Place::Buffered {
-            add_key(self.content.hash, name.as_bytes());
-            self.has_keys = true;
+            let hash = self.content.hash;
+            self.record.key(hash, || add_key(hash, name.as_bytes()));
         }
         self.value(value)
     }
 
     #[inline(always)]
-    fn close(self) {
-        if self.has_keys {
-            add_end(self.content.hash);
-        }
-        if self.is_variant {
-            add_end(self.content.hash);
-        }
+    fn close(mut self) {
+        self.record.end(self.content.hash);
+        self.variant.end(self.content.hash);
     }
 }
 
