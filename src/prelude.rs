@@ -60,7 +60,8 @@ pub use crate::codec::{Bincode, RemoteMessage};
 pub use crate::membership::{ClusterEvent, MemberStatus};
 pub use crate::node::cluster::ClusterUpdate;
 pub use crate::node::{
-    Actor, AskError, Cluster, Context, Mailbox, Node, RemoteRef, ShutdownReport, TellError,
+    Actor, AskError, Cluster, Context, Mailbox, Node, RemoteRef, Reply, ShutdownReport, TellError,
+    TypedPath, TypedRef,
 };
 pub use crate::path::ActorPath;
 #[cfg(feature = "entities")]
@@ -68,7 +69,8 @@ pub use crate::service::entity::PersistentEntity;
 pub use crate::service::group::RouteAskError;
 #[cfg(feature = "store")]
 pub use crate::service::journal::Journal;
+pub use crate::service::stream::StreamSender;
 #[cfg(feature = "store")]
 pub use crate::store::Store;
 pub use crate::time::Schedule;
-pub use crate::{BoxError, remote_messages};
+pub use crate::{BoxError, Terminated, protocol, remote_messages};

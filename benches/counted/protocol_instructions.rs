@@ -82,12 +82,12 @@ async fn start() -> Result<([Node; 2], RemoteRef), BoxError> {
     let start =
         || Node::builder("Bench").listen("mem://bench:0").transport(network.clone()).start();
     let (sender, receiver) = (start().await?, start().await?);
-    let actor = if std::env::args().any(|argument| argument == "protocol") {
-        receiver.serve(Echo, "/user/echo", || Mirror).spawn()?
+    if std::env::args().any(|argument| argument == "protocol") {
+        receiver.serve(Echo, "/user/echo", || Mirror).spawn()?;
     } else {
-        receiver.actor("/user/echo", Fallible(Mirror)).accept::<Note>().accept::<u64>().spawn()?
-    };
-    let echo = sender.resolve(actor.path())?;
+        receiver.actor("/user/echo", Fallible(Mirror)).accept::<Note>().accept::<u64>().spawn()?;
+    }
+    let echo = sender.resolve(receiver.path("/user/echo")?)?;
     Ok(([sender, receiver], echo))
 }
 

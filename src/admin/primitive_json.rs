@@ -4,7 +4,8 @@ use serde::Serialize;
 use serde::de::IgnoredAny;
 
 use crate::codec::{Bincode, Codec, RemoteMessage, json};
-use crate::node::Encoded;
+use crate::node::{Encoded, TypedPath};
+use crate::path::ActorPath;
 
 macro_rules! decode_primitive {
     ($reply:ident: $($type:ty),* => $print:expr) => {
@@ -17,8 +18,8 @@ macro_rules! decode_primitive {
 
 impl Encoded {
     /// Returns the message as JSON text, if the message is encoded as JSON or is a primitive value:
-    /// a number, a `bool`, a `String` or `()`. A float that is not finite becomes the string
-    /// `"NaN"`, `"inf"` or `"-inf"`.
+    /// a number, a `bool`, a `String`, a path or `()`. A float that is not finite becomes the
+    /// string `"NaN"`, `"inf"` or `"-inf"`.
     ///
     /// Returns `None` for any other message, or if the payload cannot be decoded.
     #[must_use]
@@ -29,6 +30,7 @@ impl Encoded {
             return text.filter(|text| serde_json::from_str::<IgnoredAny>(text).is_ok());
         }
         decode_primitive!(self: (), bool, i8, i16, i32, i64, u8, u16, u32, u64, String => print);
+        decode_primitive!(self: ActorPath, TypedPath<()> => print);
         decode_primitive!(self: f32, f64 => print_float);
         None
     }
@@ -60,6 +62,7 @@ pub(super) fn encode_primitive(
         };
     }
     encode!((), bool, i8, i16, i32, i64, u8, u16, u32, u64, f32, f64, String);
+    encode!(ActorPath, TypedPath<()>);
     Ok(None)
 }
 

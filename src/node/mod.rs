@@ -24,10 +24,12 @@ pub(crate) mod mailbox;
 pub(crate) mod observers;
 pub(crate) mod outbox;
 pub(crate) mod peer;
+mod reach;
 mod remote_ref;
 mod restarting;
 pub(crate) mod schedule;
 mod secrets;
+mod serve;
 mod shutdown;
 #[cfg(feature = "signal")]
 mod signals;
@@ -36,6 +38,7 @@ pub(crate) mod stateful;
 mod stats;
 mod tasks;
 mod type_map;
+mod typed_path;
 mod typed_ref;
 mod untyped;
 
@@ -48,12 +51,7 @@ use tokio::sync::oneshot;
 
 #[cfg(feature = "entities")]
 pub use self::actor::EntityId;
-#[doc(hidden)]
-pub use self::actor::{Accepts, Responder};
-pub use self::actor::{
-    Actor, ActorBuilder, ActorFn, Call, Context, EffectError, Fallible, LocalActor, Outcome,
-    Protocol, ReplyError, Restarting, Served, ServedBy, TryActor,
-};
+pub use self::actor::*;
 pub use self::ask::unanswered::UnansweredAsks;
 pub use self::builder::{NodeBuilder, SettingError, StartError, VariableError};
 pub use self::cluster::Cluster;
@@ -71,9 +69,11 @@ pub use self::observers::{DeadLetterStream, EventStream, Observed, RoundTrips};
 pub use self::outbox::Queued;
 pub use self::peer::reply_to::ReplyTo;
 pub use self::remote_ref::RemoteRef;
+pub use self::serve::{ServeBuilder, TypedActor};
 pub use self::shutdown::ShutdownReport;
 pub use self::stateful::StatefulFn;
 pub use self::stats::{AssociationSnapshot, Stats};
+pub use self::typed_path::TypedPath;
 pub use self::typed_ref::{Handles, TypedRef};
 pub use self::untyped::Encoded;
 #[cfg(feature = "otel")]

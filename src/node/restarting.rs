@@ -1,6 +1,6 @@
 //! The methods of a node that start actors from a factory.
 
-use crate::node::{Actor, ActorBuilder, Call, Node, Restarting, Served, ServedBy};
+use crate::node::{Actor, ActorBuilder, Node, Restarting, ServeBuilder, Served, ServedBy};
 use crate::path::IntoActorPath;
 
 impl Node {
@@ -11,22 +11,22 @@ impl Node {
         _protocol: P,
         path: impl IntoActorPath,
         mut factory: impl FnMut() -> A + Send + 'static,
-    ) -> ActorBuilder<Call<P>, Restarting<Served<P, A>>> {
-        P::accept(self.restarting(path, move || Served::new(factory())))
+    ) -> ServeBuilder<P, A> {
+        ServeBuilder::new(P::accept(self.restarting(path, move || Served::new(factory()))))
     }
 
     /// Returns a builder for an actor that restarts after a panic, with a new state from `factory`.
     ///
     /// The actor keeps its path, its queued messages, its groups and its own watches, and its
-    /// watchers notice nothing. Its timers end, and `on_stop` does not run. The message that has
-    /// caused the panic is not repeated: an ask fails with
+    /// watchers notice nothing. Its timers, pipes and children end, and `on_stop` does not run. The
+    /// message that has caused the panic is not repeated: an ask fails with
     /// [`Reason::Panicked`](crate::event::Reason::Panicked), and a tell becomes a dead letter.
     /// Only a journal delivers its record again, as after any failure.
     ///
     /// The factory runs in the actor's task, before `on_start`. If either panics, or if `on_start`
-    /// returns an error, the actor restarts too. The first restart is immediate, and consecutive
-    /// restarts are [delayed](ActorBuilder::restart_delay). A stop or a shutdown during a delay
-    /// ends the actor.
+    /// returns an error, the actor restarts too. Repeated failures in the start or in the actor's
+    /// own messages are [delayed](ActorBuilder::restart_delay). A stop during a delay ends the
+    /// actor. A shutdown keeps draining the queue, unless the start has failed.
     ///
     /// The actor of a singleton does not restart in place. It stops, and the singleton starts a new
     /// run with a higher number.

@@ -1,5 +1,7 @@
 //! Typed actor references, with which sending an unsupported message is a compile error.
 
+use std::fmt;
+use std::hash::{Hash, Hasher};
 use std::marker::PhantomData;
 use std::time::Duration;
 
@@ -45,7 +47,9 @@ use crate::path::ActorPath;
 #[diagnostic::on_unimplemented(
     message = "`{Self}` does not accept messages of type `{M}`",
     note = "if the actor handles this message, add a row to its `protocol!`, or `impl Handles<{M}> \
-            for {Self}`"
+            for {Self}`",
+    note = "for a `(stream)` row, call `ask_stream`; for a `(local)` row, call `tell_local` on the \
+            handle that `spawn` returns"
 )]
 pub trait Handles<M: RemoteMessage> {
     /// The reply to an ask. Use `()` for a message that is only sent as a tell.
@@ -54,10 +58,11 @@ pub trait Handles<M: RemoteMessage> {
 
 /// A [`RemoteRef`] that can send only the messages that the actor type `A` [accepts](Handles).
 ///
-/// [`Node::resolve_typed`](crate::Node::resolve_typed) creates a typed reference. The check happens
-/// only at compile time: nothing verifies that the actor at the path matches `A`. If the actor does
-/// not accept a message, the message fails in the same way as with a `RemoteRef`. The [delivery
-/// guarantees](RemoteRef#delivery) are also the same.
+/// [`Node::reach`](crate::Node::reach) creates a typed reference from a
+/// [`TypedPath`](crate::node::TypedPath), and [`Node::resolve_typed`](crate::Node::resolve_typed)
+/// from any path. The check happens only at compile time: nothing verifies that the actor at the
+/// path matches `A`. If the actor does not accept a message, the message fails in the same way as
+/// with a `RemoteRef`. The [delivery guarantees](RemoteRef#delivery) are also the same.
 ///
 /// # Examples
 ///
@@ -107,6 +112,14 @@ impl<A> TypedRef<A> {
         self.untyped.path()
     }
 
+    /// Returns a reference whose messages name the local actor `sender` as their sender.
+    ///
+    /// The receiver can see the sender's path.
+    #[must_use]
+    pub fn sent_by(&self, sender: &ActorPath) -> Self {
+        Self::new(self.untyped.sent_by(sender))
+    }
+
     /// Sends a message without waiting.
     ///
     /// # Errors
@@ -117,6 +130,23 @@ impl<A> TypedRef<A> {
         A: Handles<M>,
     {
         self.untyped.tell(message)
+    }
+
+    /// Sends a message without waiting, and names the local actor `sender` as the sender. In a
+    /// handler, use [`Context::tell_typed`](crate::node::Context::tell_typed).
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`RemoteRef::tell`].
+    pub fn tell_from<M: RemoteMessage>(
+        &self,
+        sender: &ActorPath,
+        message: &M,
+    ) -> Result<(), TellError>
+    where
+        A: Handles<M>,
+    {
+        self.untyped.tell_from(sender, message)
     }
 
     /// Sends a message, waiting for capacity in the outbox.
@@ -154,6 +184,50 @@ impl<A> TypedRef<A> {
         A: Handles<M>,
     {
         self.untyped.ask(message, wait).await
+    }
+
+    /// Like [`ask`](Self::ask), but fails as soon as the peer is known to be unreachable, instead
+    /// of waiting for the peer to return.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`RemoteRef::ask_if_up`].
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe in the same way as [`ask`](Self::ask).
+    pub async fn ask_if_up<M: RemoteMessage>(
+        &self,
+        message: &M,
+        wait: Duration,
+    ) -> Result<A::Reply, AskError>
+    where
+        A: Handles<M>,
+    {
+        self.untyped.ask_if_up(message, wait).await
+    }
+}
+
+/// Formats the actor's full path.
+impl<A> fmt::Display for TypedRef<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.untyped.fmt(f)
+    }
+}
+
+/// References are equal if their paths are equal, as with [`RemoteRef`]. To distinguish the
+/// incarnations at a path, compare [typed paths](crate::node::TypedPath).
+impl<A> PartialEq for TypedRef<A> {
+    fn eq(&self, other: &Self) -> bool {
+        self.untyped == other.untyped
+    }
+}
+
+impl<A> Eq for TypedRef<A> {}
+
+impl<A> Hash for TypedRef<A> {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.untyped.hash(state);
     }
 }
 

@@ -73,6 +73,7 @@ const LAYERS: &[(&str, u8)] = &[
 const NODE_LAYERS: &[(&str, u8)] = &[
     ("clock", 0),
     ("type_map", 0),
+    ("typed_path", 0),
     ("secrets", 0),
     ("error", 0),
     ("diagnostics", 1),
@@ -97,14 +98,16 @@ const NODE_LAYERS: &[(&str, u8)] = &[
     ("typed_ref", 14),
     ("untyped", 14),
     ("startup", 13),
-    ("actor", 14),
-    ("stateful", 15),
-    ("mod", 16),
-    ("hooks", 17),
-    ("load_shedder", 17),
-    ("restarting", 17),
-    ("signals", 17),
-    ("builder", 18),
+    ("actor", 15),
+    ("serve", 16),
+    ("stateful", 16),
+    ("mod", 17),
+    ("hooks", 18),
+    ("load_shedder", 18),
+    ("reach", 18),
+    ("restarting", 18),
+    ("signals", 18),
+    ("builder", 19),
 ];
 
 /// The layer of each module within `service/`. A module imports only from lower layers.

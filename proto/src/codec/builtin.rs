@@ -1,8 +1,9 @@
-//! Built-in message types: primitives and `String`, which are mostly used as replies.
+//! Built-in message types: primitives, `String` and `ActorPath`, which are mostly used as replies.
 //!
 //! Programs cannot register these foreign types themselves, so every node accepts them.
 
 use super::{Bincode, CodecEntry, Origin, RemoteMessage};
+use crate::path::ActorPath;
 
 macro_rules! builtin_messages {
     ($($message:ty => $manifest:literal),* $(,)?) => {
@@ -16,6 +17,19 @@ macro_rules! builtin_messages {
         #[doc(hidden)]
         pub static PLAIN: &[CodecEntry] =
             &[$(CodecEntry::new::<$message>(Origin::new(file!(), line!(), module_path!()))),*];
+
+        /// Converts the JSON of a built-in type into bincode, which is the type's only codec.
+        #[cfg(feature = "json")]
+        pub(super) fn from_json(manifest: &str, json: &[u8]) -> Option<Vec<u8>> {
+            let mut out = Vec::new();
+            match manifest {
+                $($manifest => {
+                    super::encode::<$message>(&super::json::decode(json).ok()?, &mut out).ok()?;
+                })*
+                _ => return None,
+            }
+            Some(out)
+        }
     };
 }
 
@@ -33,4 +47,5 @@ builtin_messages! {
     f32 => "tellwire.v1.f32",
     f64 => "tellwire.v1.f64",
     String => "tellwire.v1.String",
+    ActorPath => "tellwire.v1.ActorPath",
 }

@@ -229,6 +229,15 @@ impl CodecEntry {
         (self.type_id)() == TypeId::of::<M>()
     }
 
+    /// Returns the entry that decodes this wire name into `M`. That is this entry, unless `M` is a
+    /// generic type whose instances share the wire name.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn for_type<M: RemoteMessage>(&'static self) -> &'static Self {
+        M::GENERIC_ENTRY.filter(|own| own.key() == self.key()).unwrap_or(self)
+    }
+
     /// Returns whether this is the entry for the current manifest and preferred codec of `M`. If
     /// so, the entry's decoder is equivalent to the codec's [`Codec::decode`].
     #[doc(hidden)]

@@ -25,7 +25,7 @@ pub use self::builtin::PLAIN;
 pub use self::bytes::Bytes;
 pub use self::composite::{MADE, spelled};
 #[doc(hidden)]
-pub use self::composite::{MadeOf, decode_stored, encode_stored};
+pub use self::composite::{MadeOf, Success, decode_stored, encode_stored};
 pub use self::default_codec::Bincode;
 #[doc(hidden)]
 pub use self::encoding::AreTaken;
@@ -177,6 +177,10 @@ pub trait RemoteMessage: Sized + Send + 'static {
     /// any registry.
     #[doc(hidden)]
     const ENTRY: fn(&str) -> Option<&'static CodecEntry> = |_| None;
+    /// The entry of a generic type whose instances share a wire name and an encoding. A registry
+    /// has the entry of only one instance; see [`CodecEntry::for_type`].
+    #[doc(hidden)]
+    const GENERIC_ENTRY: Option<&'static CodecEntry> = None;
 }
 
 /// A codec: a way to serialize messages of type `M`.

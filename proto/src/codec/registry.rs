@@ -369,6 +369,13 @@ pub enum DecodeError {
         /// The requested Rust type.
         asked: &'static str,
     },
+    /// The actor has refused the ask with a type that the caller's reply type does not have. The
+    /// two builds have different refusals for the row of a protocol.
+    #[error("the actor refused the message with `{manifest}`, which the caller does not expect")]
+    UnknownRefusal {
+        /// The manifest of the refusal, truncated if necessary.
+        manifest: String,
+    },
     /// The stored data was written with a schema hash that differs from this program's hash for the
     /// type. The data is neither decoded nor modified, so a program with the stored hash can still
     /// read the data.
@@ -446,7 +453,7 @@ fn decode_exactly<R: RemoteMessage>(
         return Ok(composite::decode(wire_name, bytes).ok_or_else(mismatch)??);
     }
     if found.is_some() || !is_exact_name() {
-        return decode_with(found, wire_name, bytes);
+        return decode_with(found.map(CodecEntry::for_type::<R>), wire_name, bytes);
     }
     let decoded = catch_panic(|| R::Codec::decode(bytes));
     let manifest = R::MANIFEST;

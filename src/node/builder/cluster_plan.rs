@@ -249,6 +249,9 @@ impl ClusterPlan {
         if expects_others {
             cluster.expect_others();
         }
+        if is_standalone {
+            cluster.stand_alone();
+        }
         if let Some(sink) = self.sink {
             return Ok(Prepared { cluster, sink, tasks: None, members_file: None });
         }

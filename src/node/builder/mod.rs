@@ -26,7 +26,7 @@ use crate::membership::downing::DowningStrategy;
 use crate::membership::profile::Profile;
 use crate::membership::settings::ClusterSettings;
 use crate::node::Node;
-use crate::node::actor::Actor;
+use crate::node::actor::{Actor, ServedBy};
 use crate::node::builder::client::NoGossip;
 use crate::node::builder::cluster_plan::{ClusterPlan, WithoutSeeds};
 use crate::node::builder::listen_plan::ListenPlan;
@@ -40,6 +40,7 @@ use crate::node::mailbox::sink::GossipSink;
 #[cfg(feature = "simulation")]
 use crate::node::schedule::process::Process;
 use crate::node::stateful::{Stateful, StatefulFn};
+use crate::node::typed_path::TYPED_PATHS;
 use crate::path::IntoActorPath;
 use crate::secret::SharedSecret;
 use crate::seeds::Seeds;
@@ -160,7 +161,7 @@ impl NodeBuilder {
             listen_plan: ListenPlan::default(),
             registry: RegistryChoice::Linked,
             required: Vec::new(),
-            builtin_codecs: vec![PLAIN, MARKERS],
+            builtin_codecs: vec![PLAIN, TYPED_PATHS, MARKERS],
             reply_formats: Vec::new(),
             settings: Settings::default(),
             secret: None,
@@ -338,6 +339,23 @@ impl NodeBuilder {
         F: for<'a> StatefulFn<'a, S, M> + Send + 'static,
     {
         self.spawn::<M, _>(path, Stateful { state, handler })
+    }
+
+    /// Starts an actor as [`Node::serve`] does, but before any peer can connect.
+    ///
+    /// To configure the actor or to keep its handle, start the node [closed](Self::closed) and call
+    /// `Node::serve` instead.
+    pub fn serve<P: ServedBy<A> + Send, A: Send + 'static>(
+        self,
+        protocol: P,
+        path: impl IntoActorPath,
+        factory: impl FnMut() -> A + Send + 'static,
+    ) -> Self {
+        let path = path.into_actor_path();
+        self.before_opening(move |node| {
+            node.serve(protocol, path, factory).spawn()?;
+            Ok(())
+        })
     }
 
     /// Registers a callback that runs during startup, before any peer can connect.

@@ -17,6 +17,7 @@ use crate::node::cluster::simulated_file::SimulatedFile;
 use crate::node::core::{Core, CoreParts};
 use crate::node::hooks::{self, ServicePlan};
 use crate::node::inbound::loopback;
+use crate::node::mailbox::directory::Directory;
 use crate::node::secrets::Secrets;
 use crate::node::startup::PendingStartup;
 use crate::node::tasks::Tasks;
@@ -73,7 +74,7 @@ impl NodeBuilder {
     /// Creates the node, which listens but does not accept peers yet.
     async fn bind(mut self, services: &[ServicePlan]) -> Result<Node, StartError> {
         let runtime = Handle::try_current().map_err(|_| StartError::NoRuntime)?;
-        let directory = Arc::default();
+        let directory = Arc::<Directory>::default();
         let sink = self.sinks.build(&directory)?;
         let service_codecs = services.iter().map(|service| service.codecs);
         let builtin: Vec<_> = service_codecs.chain(self.builtin_codecs).collect();
@@ -97,6 +98,7 @@ impl NodeBuilder {
             limits: Limits { max_message },
             registry: registry.fingerprint(),
         };
+        directory.start_numbers(identity.local.uid());
         let schemes = transports.keys().copied().collect();
         let rules = SeedRules { own_address: identity.local.address().clone(), schemes };
         let client_seeds = if is_client { self.cluster.take_client_seeds(&rules)? } else { None };

@@ -10,6 +10,7 @@ use dashmap::mapref::entry::Entry as Slot;
 use tokio::task;
 use tokio_util::sync::CancellationToken;
 
+use crate::address::Uid;
 use crate::codec::CodecEntry;
 use crate::deterministic::{DashMap, dash_map};
 use crate::event::Reason;
@@ -70,7 +71,8 @@ struct DirectoryEntry {
 /// A route can outlive the registration, so users of a route must check `is_open_to`.
 pub(crate) struct RegistrationState {
     local_path: Box<str>,
-    /// The sequence number of this registration, unique within the node.
+    /// The sequence number of this registration, which is unique within the node and never 0. It is
+    /// the incarnation of a [`TypedPath`](crate::node::TypedPath).
     pub(crate) number: u64,
     /// The most distant [`MessageOrigin`] whose messages are accepted.
     open_to: AtomicU8,
@@ -120,8 +122,9 @@ pub enum RegisterError {
          handles"
     )]
     AcceptsNothing,
-    /// An actor of another framework was configured to accept the same message type twice.
-    #[error("`{manifest}` is accepted twice")]
+    /// An actor of another framework was configured to accept the same message type twice, or an
+    /// actor accepts two types with the same manifest, such as the typed paths of two protocols.
+    #[error("`{manifest}` is accepted twice; each accepted message needs a manifest of its own")]
     AcceptedTwice {
         /// The manifest of the duplicate message type.
         manifest: &'static str,
@@ -130,6 +133,18 @@ pub enum RegisterError {
     /// registered.
     #[error("cannot register an actor: the node delivers all tells to a custom sink")]
     Sink,
+    /// The parent already has the maximum number of children.
+    #[error("the actor has too many children (limit {limit})")]
+    TooManyChildren {
+        /// The maximum number of children per actor.
+        limit: usize,
+    },
+    /// The parent has stopped or restarted since it created the builder of the child.
+    #[error("the parent has stopped or restarted")]
+    ParentStopped,
+    /// An entity has tried to start a child.
+    #[error("an entity cannot have children; use a task, or another entity")]
+    InEntity,
     /// The node has stopped.
     #[error("the node has stopped")]
     Stopped,
@@ -153,6 +168,14 @@ impl Default for Directory {
 }
 
 impl Directory {
+    /// Lets the registration numbers count from a start that depends on the node's random UID, so
+    /// that an actor of a restarted node is not mistaken for its predecessor.
+    ///
+    /// The start has 31 bits, which keeps the numbers short on the wire and far from an overflow.
+    pub(crate) fn start_numbers(&self, uid: Uid) {
+        self.last_number.store(uid.get() >> 33, Ordering::Relaxed);
+    }
+
     /// Registers a path for the message types of `acceptors`.
     ///
     /// Replaces an existing registration only if the registered actor is known to have stopped.
@@ -163,6 +186,7 @@ impl Directory {
         backlog: Option<Backlog>,
         allowed_peers: Option<Peers>,
     ) -> Result<(Arc<RegistrationState>, Arc<RegistrationGuard>), RegisterError> {
+        check_distinct(&acceptors)?;
         let number = self.last_number.fetch_add(1, Ordering::Relaxed) + 1;
         let allowed_peers = allowed_peers.or_else(|| {
             self.default_rules.view(path.local(), |_, allowed_peers| allowed_peers.clone())
@@ -227,6 +251,18 @@ impl Directory {
         let if_live =
             |entry: &DirectoryEntry| (!entry.is_gone()).then(|| Arc::clone(&entry.registered));
         self.entries.view(local, |_, entry| if_live(entry))?
+    }
+
+    /// Returns the first value that `find` returns for an acceptor of `registered`, or `None` if
+    /// the registration has ended. `find` must not use the directory.
+    pub(crate) fn find_in_acceptors<R>(
+        &self,
+        registered: &Arc<RegistrationState>,
+        find: impl Fn(&dyn Acceptor) -> Option<R>,
+    ) -> Option<R> {
+        let entry = self.entries.get(registered.local())?;
+        let is_current = Arc::ptr_eq(&entry.registered, registered);
+        is_current.then(|| entry.acceptors.iter().find_map(|acceptor| find(&**acceptor)))?
     }
 
     /// Returns whether the actor at a local path accepts the message type of `codec`.
@@ -500,6 +536,17 @@ impl RegistrationState {
     fn restrict_to(&self, sender: MessageOrigin) {
         self.open_to.fetch_min(sender as u8, Ordering::Release);
     }
+}
+
+/// Fails if two accepted types have the same wire name, because the first would get all messages.
+fn check_distinct(acceptors: &[Box<dyn Acceptor>]) -> Result<(), RegisterError> {
+    let types = || acceptors.iter().filter_map(|acceptor| acceptor.message_type());
+    for (index, accepted) in types().enumerate() {
+        if types().take(index).any(|earlier| earlier.collides_with(&accepted)) {
+            return Err(RegisterError::AcceptedTwice { manifest: accepted.manifest });
+        }
+    }
+    Ok(())
 }
 
 debug_by!(RegistrationState, |registration| registration.local_path);

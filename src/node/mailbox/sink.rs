@@ -189,7 +189,7 @@ impl InboundTell<'_> {
         let codec = self.arrival.codec(target, wire_name).or_else(|| M::ENTRY(wire_name));
         let unknown = || DecodeError::Unknown { wire_name: brief(wire_name, MAX_NAME_BYTES) };
         check_decoding(codec, wire_name, payload, || {
-            Ok(codec.ok_or_else(unknown)?.decode(payload)?)
+            Ok(codec.ok_or_else(unknown)?.for_type::<M>().decode(payload)?)
         })
     }
 }

@@ -242,10 +242,10 @@ impl RemoteRef {
 /// skips the service lookup.
 ///
 /// Plain types have the same prefix as service messages, but continue in lower case, except for
-/// `String`.
+/// `String` and the paths.
 pub(super) const fn may_be_service_manifest(manifest: &str) -> bool {
     match manifest.as_bytes() {
-        b"tellwire.v1.String" => false,
+        b"tellwire.v1.String" | b"tellwire.v1.ActorPath" | b"tellwire.v1.TypedPath" => false,
         [b't', b'e', b'l', b'l', b'w', b'i', b'r', b'e', b'.', b'v', _, b'.', first, ..] => {
             first.is_ascii_uppercase()
         }

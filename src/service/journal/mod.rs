@@ -602,7 +602,7 @@ fn check_type<M: RemoteMessage>(
         return Err(StoreError::Deleted { journal: journal.to_owned() }.into());
     }
     let entry = core.registry.find(format).or_else(|| M::ENTRY(format));
-    if entry.is_some_and(CodecEntry::decodes::<M>) {
+    if entry.map(CodecEntry::for_type::<M>).is_some_and(CodecEntry::decodes::<M>) {
         Ok(())
     } else {
         Err(type_mismatch::<M>(journal))

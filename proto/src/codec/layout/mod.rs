@@ -116,7 +116,8 @@ impl Layout {
     /// Returns the layout of a built-in message type.
     pub(super) fn of_builtin(manifest: &str) -> Option<Self> {
         let name = manifest.strip_prefix("tellwire.v1.")?;
-        let scalar = Scalar::from_name(if name == "String" { "str" } else { name })?;
+        let is_text = matches!(name, "String" | "ActorPath" | "TypedPath");
+        let scalar = Scalar::from_name(if is_text { "str" } else { name })?;
         Some(Self { nodes: vec![Node::Scalar(scalar)] })
     }
 

@@ -291,7 +291,7 @@ const MAX_SAMPLE_DEPTH: usize = 16;
 /// Integers that common types accept, including status codes, years and ports.
 const NUMBERS: [u128; 6] = [1, 0, 100, 20, 200, 2000];
 /// Strings that common types accept: numbers, times, addresses, versions, names and codes.
-pub(super) const TEXTS: [&str; 29] = [
+pub(super) const TEXTS: [&str; 30] = [
     "1",
     "2000-01-01T00:00:00Z",
     "2000-01-01",
@@ -321,6 +321,7 @@ pub(super) const TEXTS: [&str; 29] = [
     "abcdefgh",
     "61",
     "00000000000000000000000000",
+    "tcp://System@127.0.0.1:1/user/a#1",
 ];
 /// Byte strings with the lengths of common IDs and digests.
 pub(super) const BYTE_STRINGS: [&[u8]; 4] = [&[1; 16], &[1; 32], &[1; 12], &[1; 20]];

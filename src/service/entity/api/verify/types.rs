@@ -210,7 +210,7 @@ pub(super) fn decode<M: RemoteMessage>(
     bytes: &[u8],
 ) -> Result<(Box<dyn Any>, Remarks), Problem> {
     let entry = registry.find(format::wire_name(format));
-    let is_other_type = entry.is_some_and(|entry| !entry.decodes::<M>());
+    let is_other_type = entry.is_some_and(|entry| !entry.for_type::<M>().decodes::<M>());
     // A state or a reply of type `T` also decodes as an `Option<T>`, but a message does not.
     if is_other_type && matches!(role, StoredRole::Message | StoredRole::Continuation) {
         return Err(VerifyFault::UnknownType.into());

@@ -141,6 +141,6 @@ fn decode<M: RemoteMessage>(
     bytes: &[u8],
 ) -> Option<Result<M, DecodeError>> {
     let entry = core.registry.find(format::split(format).0);
-    let may_match = entry.is_none_or(|entry| entry.decodes::<M>());
+    let may_match = entry.is_none_or(|entry| entry.for_type::<M>().decodes::<M>());
     may_match.then(|| format::decode(&core.registry, format, bytes))
 }
