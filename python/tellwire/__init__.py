@@ -42,6 +42,7 @@ from tellwire._kubernetes import Kubernetes
 from tellwire._limits import GiveUp, Limit, RetryAfter
 from tellwire._messages import message, model
 from tellwire._node import Node, Tls, before_fork, forked
+from tellwire._paths import ActorPath, TypedPath
 from tellwire._queries import Page
 from tellwire._refs import Group, GroupChange, Ref, Terminated
 from tellwire._replies import Reply
@@ -53,6 +54,7 @@ from tellwire._verify import VerifyReport
 
 __all__ = [
     "ActorFailed",
+    "ActorPath",
     "AskError",
     "AskTimeout",
     "Cluster",
@@ -105,6 +107,7 @@ __all__ = [
     "TellError",
     "Terminated",
     "Tls",
+    "TypedPath",
     "UnexpectedReply",
     "Unreached",
     "VerifyReport",

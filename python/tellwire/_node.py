@@ -26,6 +26,7 @@ from tellwire._handles import EntityType, M, R, S, entity_types
 from tellwire._hosting import HostingMethods
 from tellwire._kubernetes import Kubernetes
 from tellwire._messages import declared
+from tellwire._paths import without_incarnation
 from tellwire._port import current, flush_log, start_log, wait, wait_blocking
 from tellwire._queries import QueryMethods
 from tellwire._refs import Group, Ref
@@ -716,12 +717,12 @@ class Node(HostingMethods, QueryMethods):
     def resolve(self, path: str) -> Ref:
         """Return a reference to the actor at a full path, or at a path on this node.
 
-        The method does not check whether the actor exists.
+        The path may be a `TypedPath`. The method does not check whether the actor exists.
 
         Raises:
             ResolveError: The path is invalid or cannot be used, or the node has stopped.
         """
-        return Ref(self, self._running.resolve(path))
+        return Ref(self, self._running.resolve(without_incarnation(path)))
 
     def group(self, name: str) -> Group:
         """Return a handle to the named group, whose members may be on any node of the cluster.

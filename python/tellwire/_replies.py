@@ -14,6 +14,7 @@ from tellwire import _native
 from tellwire._errors import MessageError, describe, safe_str
 from tellwire._formats import Format, is_numpy
 from tellwire._messages import kind_of_value
+from tellwire._paths import encode_path
 from tellwire._port import TIME_SLICE, wait, wait_blocking
 from tellwire._values import Err, Ok, composite_formats
 
@@ -80,6 +81,9 @@ def send_value(letter: _native.Letter, value: Any, hint: Any) -> None:
         text = f"handler returned an object of type {type(value).__name__}, which is never run; "
         text += "use `async def` and `await`, including in decorators, and `ask_stream` for a "
         raise MessageError(text + "handler that uses `yield`")
+    elif type(value) is str and letter.is_ask and (path := encode_path(value, hint)):
+        letter.reply(*path, True)
+        return
     elif letter.reply_plain(value):
         return
     elif isinstance(value, (list, Ok, Err)):

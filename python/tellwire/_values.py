@@ -29,6 +29,7 @@ from tellwire._messages import (
     members_of,
 )
 from tellwire._numbers import check_finite, whole_float_decoder
+from tellwire._paths import MANIFESTS, decode_path
 
 T = TypeVar("T")
 E = TypeVar("E")
@@ -126,6 +127,8 @@ def _expected_format(kind: Kind, fmt: Format, expected: Any) -> Format:
 
 def _read_other(wire_name: str, payload: bytes, expected: Any) -> Any:
     """Decode a reply that is neither a primitive value nor a declared message."""
+    if (path := decode_path(wire_name, payload)) is not None:
+        return path if expected is None else _read_plain(path, expected)
     if wire_name == _STREAM_OPENED:
         raise UnexpectedReply("the actor replied with a stream; use `ask_stream`")
     prefix, digest = wire_name[:-_HASH_DIGITS], wire_name[-_HASH_DIGITS:]
@@ -143,6 +146,8 @@ def _read_other(wire_name: str, payload: bytes, expected: Any) -> Any:
 def _read_plain(value: object, expected: Any) -> Any:
     for member in members_of(expected) or (expected,):
         if type(value) is member or (type(value) is int and member is float):
+            return value
+        if type(value) is str and member in tuple(MANIFESTS):
             return value
         if typing.get_origin(member) is typing.Literal:
             choices = typing.get_args(member)
@@ -299,6 +304,7 @@ _PRIMITIVES: dict[Any, str] = {
     str: "String",
     bool: "bool",
     type(None): "()",
+    **MANIFESTS,
 }
 """The Rust types as which Python sends primitive values."""
 _PREFIXES = {"messagepack:tellwire.v1.python.": "messagepack", "json:tellwire.v1.made.": "json"}

@@ -138,6 +138,9 @@ tellwire::remote_messages! {
     "embed.v1.Image" => Image,
     "embed.v1.Everyday" => Everyday,
     "embed.v1.TooShort" => TooShort,
+    "embed.v1.Locate" => served::Locate,
+    "embed.v1.Claim" => served::Claim,
+    "embed.v1.Inquire" => served::Inquire,
 }
 tellwire::remote_messages! {
     table RUST, codec = Bincode;
