@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Group, RouteAskError, TypedGroup, balance};
 use crate::codec::RemoteMessage;
-use crate::node::Handles;
+use crate::node::Streams;
 use crate::service::stream::ReplyStream;
 
 impl Group {
@@ -32,7 +32,7 @@ impl Group {
 }
 
 impl<A> TypedGroup<A> {
-    /// Sends a message to one member, and returns a stream whose items have the reply type.
+    /// Sends the message of a [`stream` row](Streams) to one member, and returns its stream.
     ///
     /// # Errors
     ///
@@ -41,9 +41,9 @@ impl<A> TypedGroup<A> {
         &self,
         message: &M,
         wait: Duration,
-    ) -> Result<ReplyStream<A::Reply>, RouteAskError>
+    ) -> Result<ReplyStream<A::Item>, RouteAskError>
     where
-        A: Handles<M>,
+        A: Streams<M>,
     {
         self.untyped().ask_stream(message, wait).await
     }

@@ -1,7 +1,8 @@
 //! Streamed replies: an actor answers an ask with a sequence of items, with backpressure.
 //!
-//! The handler calls [`Context::reply_stream`](crate::node::Context::reply_stream), and the caller
-//! uses `ask_stream` on an actor, a group or an entity.
+//! The handler of a `stream` row of a [`protocol!`](crate::protocol) receives a [`StreamSender`].
+//! Any other handler calls [`Context::reply_stream`](crate::node::Context::reply_stream). The
+//! caller uses `ask_stream` on an actor, a group or an entity.
 //!
 //! ```standalone_crate
 //! use std::time::Duration;
@@ -42,6 +43,7 @@
 mod consumer;
 mod pdu;
 mod producer;
+mod row;
 pub(crate) mod sender;
 mod service;
 
@@ -50,11 +52,12 @@ use std::time::Duration;
 pub use self::consumer::ReplyStream;
 pub(super) use self::pdu::StreamOpened;
 use self::pdu::{PullReply, StreamPdu};
+pub use self::row::StreamRow;
 pub use self::sender::StreamSender;
 use crate::codec::{DecodeError, RemoteMessage};
 use crate::event::OneLine;
 use crate::node::hooks::ServicePlan;
-use crate::node::{AskError, Encoded, Handles, Peers, RemoteRef, TellError, TypedRef};
+use crate::node::{AskError, Encoded, Peers, RemoteRef, Streams, TellError, TypedActor, TypedRef};
 
 /// The error that ends a [`ReplyStream`]. All earlier items have been delivered.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
@@ -143,7 +146,8 @@ impl RemoteRef {
 }
 
 impl<A> TypedRef<A> {
-    /// Sends a message, and returns a stream whose items have the actor's reply type.
+    /// Sends the message of a [`stream` row](Streams), and returns the stream with which the actor
+    /// replies.
     ///
     /// # Errors
     ///
@@ -152,11 +156,30 @@ impl<A> TypedRef<A> {
         &self,
         message: &M,
         wait: Duration,
-    ) -> Result<ReplyStream<A::Reply>, AskError>
+    ) -> Result<ReplyStream<A::Item>, AskError>
     where
-        A: Handles<M>,
+        A: Streams<M>,
     {
         self.untyped().ask_stream(message, wait).await
+    }
+}
+
+impl<P> TypedActor<P> {
+    /// Sends the message of a [`stream` row](Streams), and returns the stream with which the actor
+    /// replies.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`RemoteRef::ask_stream`].
+    pub async fn ask_stream<M: RemoteMessage>(
+        &self,
+        message: &M,
+        wait: Duration,
+    ) -> Result<ReplyStream<P::Item>, AskError>
+    where
+        P: Streams<M>,
+    {
+        self.typed_ref().ask_stream(message, wait).await
     }
 }
 

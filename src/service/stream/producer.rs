@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -26,6 +27,8 @@ use crate::node::{ReplyTo, TellError};
 pub(super) struct Producer {
     buffer: Mutex<Buffer>,
     capacity_freed: Notify,
+    /// The number of senders that have not been dropped.
+    pub(super) senders: AtomicUsize,
     /// Cancelled when the stream has no consumer any more.
     pub(super) closed: CancellationToken,
     /// The turn after whose commit the consumer learns of the stream.
@@ -91,6 +94,7 @@ impl Producer {
         Self {
             buffer: Mutex::new(buffer),
             capacity_freed: Notify::new(),
+            senders: AtomicUsize::new(1),
             closed: CancellationToken::new(),
             #[cfg(feature = "entities")]
             awaited_turn: std::sync::OnceLock::new(),

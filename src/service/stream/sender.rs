@@ -3,6 +3,7 @@
 use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::pdu::End;
 use super::producer::Producer;
@@ -11,7 +12,7 @@ use crate::codec::{Encoding, RemoteMessage};
 use crate::node::core::Core;
 use crate::node::{Context, Node, ReplyError, ReplyTo, TellError};
 
-/// The sending half of a streamed reply, created by [`Context::reply_stream`].
+/// The sending half of a streamed reply, from a `stream` row or [`Context::reply_stream`].
 ///
 /// Call [`finish`](Self::finish) or [`fail`](Self::fail) after the last item. If the sender is
 /// dropped instead, for example by a panic, the consumer receives the buffered items and then
@@ -87,6 +88,12 @@ impl<T: RemoteMessage> StreamSender<T> {
         let encoded = EncodedStreamSender::open(core, reply_to)?;
         encoded.0.accept(encoding.descriptor().sent_format());
         Ok(Self { encoded, encoding, wire_name, scratch: Vec::new() })
+    }
+
+    /// Returns a second sender. The stream is aborted only when both have been dropped.
+    pub(super) fn share(&self) -> EncodedStreamSender {
+        self.encoded.0.senders.fetch_add(1, Ordering::Relaxed);
+        EncodedStreamSender(Arc::clone(&self.encoded.0))
     }
 
     /// Sends an item. Waits while 1,024 items or 1 MiB are unacknowledged (backpressure).
@@ -197,7 +204,9 @@ impl EncodedStreamSender {
 
 impl Drop for EncodedStreamSender {
     fn drop(&mut self) {
-        self.0.end(End::Aborted);
+        if self.0.senders.fetch_sub(1, Ordering::AcqRel) == 1 {
+            self.0.end(End::Aborted);
+        }
     }
 }
 

@@ -1,0 +1,7 @@
+tellwire::protocol! {
+    Stock, trait StockActor {
+        add(deferred): u32 => u32,
+    }
+}
+
+fn main() {}
