@@ -79,6 +79,19 @@ receiver_methods! {
         Ok(self.0.get()?.member_for(key).map(Ref::new))
     }
 
+    fn members_to_ask(
+        &self,
+        py: Python<'_>,
+        port: Option<&Port>,
+        wait: std::time::Duration,
+    ) -> PyResult<Py<PyAny>> {
+        let group = self.0.get()?.clone();
+        run(py, port, async move {
+            let members = group.members_to_ask(wait).await?;
+            Ok(Success::value(members.into_iter().map(Ref::new).collect::<Vec<_>>()))
+        })
+    }
+
     fn tell_all(&self, wire_name: &str, payload: &[u8]) -> PyResult<usize> {
         let group = self.0.get()?;
         let _guard = runtime()?.enter();

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar, overload
@@ -438,6 +439,46 @@ class Group(_Target[object]):
         """
         answer = self._call_blocking(self._native.ask, message, self._ask_limit(timeout))
         return read_reply(answer, reply)
+
+    @overload
+    async def ask_all(
+        self, message: object, reply: TypeForm[R], *, timeout: float | None = 5.0
+    ) -> dict[str, R | AskError | TellError]: ...
+    @overload
+    async def ask_all(
+        self, message: object, reply: Any = None, *, timeout: float | None = 5.0
+    ) -> dict[str, Any]: ...
+    async def ask_all(
+        self, message: object, reply: Any = None, *, timeout: float | None = 5.0
+    ) -> dict[str, Any]:
+        """Send a message to all members concurrently, and return a result for each member's path.
+
+        A result is the member's reply, or the exception that `Ref.ask` would raise, such as
+        `AskTimeout`. An empty group yields an empty dictionary. The arguments are the same as for
+        `Ref.ask`, and the timeout applies to the whole call.
+
+        Raises:
+            NoContact: This node has not reached its cluster before the timeout.
+        """
+        _checked_kind(message)
+        limit = self._ask_limit(timeout)
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + limit.total_seconds()
+        natives = await wait(self._native.members_to_ask, limit)
+        members = [Ref(self._node, native) for native in natives]
+        # The asks run in tasks of their own, which cannot tell that a member is the caller.
+        callers = {member for member in members if member._is_caller()}
+
+        async def ask(member: Ref) -> Any:
+            if member in callers:
+                return make("AskError", _SELF_ASK, "self_ask", False, [])
+            try:
+                return await member.ask(message, reply, timeout=max(0.0, deadline - clock()))
+            except (AskError, TellError) as error:
+                return error
+
+        results = await asyncio.gather(*map(ask, members))
+        return {member.path: result for member, result in zip(members, results, strict=True)}
 
     def publish(self, message: object) -> None:
         """Send a message to the group's subscribers on all nodes, and to the actors that joined.

@@ -40,3 +40,26 @@ def test_rust_and_python_ask_each_other_through_groups(programs: Programs) -> No
     asyncio.run(run())
     member.process.send_signal(signal.SIGTERM)
     assert member.wait() == 0
+
+
+def test_ask_all_returns_a_result_for_each_member() -> None:
+    async def echo(text: Text) -> Text:
+        return text
+
+    async def fail(text: Text) -> Text:
+        raise KeyError(text.body)
+
+    async def run() -> None:
+        async with tellwire.Node("Search", listen="tcp://127.0.0.1:0") as node:
+            group = node.group("workers")
+            assert await group.ask_all(Text("x"), Text) == {}
+            for handler in (echo, fail):
+                node.spawn(f"/user/{handler.__name__}", handler)
+                group.join(f"/user/{handler.__name__}")
+            results = await group.ask_all(Text("x"), Text, timeout=20)
+            assert list(results) == group.members()
+            echoed, failed = results.values()
+            assert echoed == Text("x")
+            assert isinstance(failed, tellwire.ActorFailed)
+
+    asyncio.run(run())

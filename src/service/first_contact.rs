@@ -1,12 +1,18 @@
 //! The first contact of a node that has started with seeds.
 //!
-//! Until then, the node knows no groups and no entity hosts, which does not mean that there are
-//! none. Tells are buffered, and errors say that the cluster has not been reached.
+//! A client has its first contact when it has fetched a member's catalog. A member has its first
+//! contact when it has joined, all reachable members know that it has joined, and it has fetched
+//! their shared state.
+//!
+//! Until then, the node may know only some of the groups and entity hosts, or none. Tells are
+//! buffered, asks wait, and errors say that the cluster has not been reached.
 
 use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::Mutex;
+use tokio::time::timeout_at;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::node::clock::{deadline_after, now};
@@ -17,6 +23,7 @@ pub(super) struct FirstContact {
     reason: Mutex<Option<String>>,
     /// The time at which the node stops buffering new tells.
     buffers_until: Instant,
+    ended: CancellationToken,
 }
 
 impl FirstContact {
@@ -24,7 +31,11 @@ impl FirstContact {
     pub(super) fn expect(core: &Core, reason: &str) {
         let buffers_until = deadline_after(core.settings.association.give_up_after);
         let reason = Mutex::new(Some(reason.to_owned()));
-        core.slots.insert(Arc::new(Self { reason, buffers_until }));
+        core.slots.insert(Arc::new(Self {
+            reason,
+            buffers_until,
+            ended: CancellationToken::new(),
+        }));
     }
 
     /// Updates the reason for the wait, or ends the wait if `reason` is `None`.
@@ -32,6 +43,9 @@ impl FirstContact {
         if let Some(contact) = core.slots.get::<Self>() {
             let mut current = contact.reason.lock();
             *current = current.as_ref().and(reason).map(str::to_owned);
+            if current.is_none() {
+                contact.ended.cancel();
+            }
         }
     }
 
@@ -42,7 +56,18 @@ impl FirstContact {
         let Some(contact) = core.slots.get::<Self>() else { return true };
         let mut reason = contact.reason.lock();
         reason.take_if(|_| !may_have_tells());
+        if reason.is_none() {
+            contact.ended.cancel();
+        }
         reason.is_none()
+    }
+
+    /// Waits while the first contact is [imminent](Self::is_imminent), unless the node stops.
+    pub(super) async fn wait(core: &Core) {
+        if let Some(contact) = core.slots.get::<Self>() {
+            let ended = timeout_at(contact.buffers_until.into(), contact.ended.cancelled());
+            core.tasks.closing.run_until_cancelled(ended).await;
+        }
     }
 
     /// Returns the reason why the node is still waiting, if it is.

@@ -8,7 +8,7 @@ use tellwire::Node;
 use tellwire::event::Reason;
 use tellwire::group::{Group, RouteAskError};
 use tellwire::node::{AskError, Context, NodeBuilder, Peers};
-use tellwire::testkit::Members;
+use tellwire::testkit::{Members, Network};
 use tellwire::transport::InProcessNetwork;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, sleep, timeout};
@@ -148,6 +148,35 @@ async fn client_that_starts_first_finds_a_node_outside_any_cluster() {
     node.spawn_with("/user/worker", 7, reply_with_number).unwrap();
     node.group("workers").join("/user/worker").unwrap();
     assert_eq!(ask.await.unwrap(), Ok(7));
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_skips_a_standalone_seed() {
+    let cluster = Cluster::start(1).await;
+    let _alone = cluster.builder().listen("mem://alone:1").standalone().start().await.unwrap();
+    for _ in 0..16 {
+        let client = cluster.builder().client().seeds(["mem://alone:1", "mem://member0:1"]);
+        let client = client.start().await.unwrap();
+        assert_eq!(answering(&client.group("workers")).await, [0]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_is_not_delayed_by_seeds_that_drop_packets() {
+    const DEAD: usize = 20;
+    let network = Network::builder(DEAD + 2).invariants(Vec::new()).start().await.unwrap();
+    let member = network.node(0).unwrap();
+    member.spawn_with("/user/worker", 0, reply_with_number).unwrap();
+    member.group("workers").join("/user/worker").unwrap();
+    for dead in 1..=DEAD {
+        network.isolate(dead).unwrap();
+    }
+    let seeds = Vec::from_iter((0..=DEAD).map(|node| network.address(node).unwrap()));
+    for _ in 0..4 {
+        let builder = Node::builder(seeds[0].system()).client().seeds(&seeds);
+        let client = builder.transport(network.transport(DEAD + 1).unwrap()).start().await.unwrap();
+        assert_eq!(client.group("workers").ask_any::<(), u64>(&(), SECOND).await, Ok(0));
+    }
 }
 
 #[tokio::test(start_paused = true)]

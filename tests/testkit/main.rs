@@ -16,6 +16,7 @@ mod data_centres;
 #[path = "../common/problems.rs"]
 mod diagnostics;
 mod failover;
+mod groups;
 #[cfg(all(feature = "store", feature = "admin"))]
 mod inactive_followers;
 mod invariants;

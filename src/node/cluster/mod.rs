@@ -150,6 +150,7 @@ struct HandleShared {
     given_seeds: watch::Sender<SeedList>,
     /// Whether the node has been told to look for other nodes, instead of only admitting them.
     may_join_others: AtomicBool,
+    is_standalone: AtomicBool,
     /// The file stores that the members file lists.
     kind_files: watch::Sender<KindFiles>,
     /// The description of the seed source, if its last lookup returned no seeds.
@@ -329,6 +330,7 @@ impl Cluster {
             succession,
             given_seeds,
             may_join_others: AtomicBool::new(false),
+            is_standalone: AtomicBool::new(false),
             kind_files: watch::Sender::default(),
             empty_source: watch::Sender::default(),
             profile: profile.into(),
@@ -385,6 +387,22 @@ impl Cluster {
     /// Records that the node has seeds other than itself, or a source of such seeds.
     pub(crate) fn expect_others(&self) {
         self.shared.may_join_others.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether the node has seeds other than itself, or a source of such seeds.
+    pub(crate) fn expects_others(&self) -> bool {
+        self.shared.may_join_others.load(Ordering::Relaxed)
+    }
+
+    /// Records that the node was built with `standalone`.
+    pub(crate) fn stand_alone(&self) {
+        self.shared.is_standalone.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether the node was built with `standalone`, and so is nobody's seed until it joins
+    /// a cluster.
+    pub(crate) fn is_standalone(&self) -> bool {
+        self.shared.is_standalone.load(Ordering::Relaxed)
     }
 
     /// Sets the file stores that the members file has listed at startup.

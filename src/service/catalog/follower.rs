@@ -5,12 +5,16 @@
 //! after its cursor. Besides following the member's hints, the client polls every 30 s, and after a
 //! reconnection. While no member answers, the client keeps using its last catalog. When its member
 //! begins to leave, the client tries once to move to another member.
+//!
+//! The client dials its candidates in growing waves, so that a healthy cluster sees one link per
+//! client, while candidates that drop packets cause little delay.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use tokio::time::{sleep, sleep_until, timeout};
 
 use super::SERVICE_PATH;
 use super::pdu::{CatalogPdu, CatalogReply, Cursor, Page};
@@ -94,8 +98,24 @@ async fn follow_any(
 ) -> Result<(), String> {
     let mut failures = Vec::new();
     let mut redirects = candidates.len();
-    while let Some(address) = candidates.pop() {
-        let mut session = match Session::open(core, replica, &address).await {
+    let mut dials = FuturesUnordered::new();
+    let mut max_dials = 1;
+    let mut next_wave = now() + WAVE_INTERVAL;
+    while !candidates.is_empty() || !dials.is_empty() {
+        while dials.len() < max_dials {
+            let Some(address) = candidates.pop() else { break };
+            dials.push(async move { (connect(core, &address).await, address) });
+        }
+        let (service, address) = tokio::select! { biased;
+            Some(dialled) = dials.next() => dialled,
+            () = sleep_until(next_wave.into()) => {
+                max_dials = MAX_DIALS.min(max_dials * WAVE_GROWTH);
+                next_wave = now() + WAVE_INTERVAL;
+                continue;
+            }
+        };
+        let open = async { Session::start(replica, &address, service?).await };
+        let mut session = match open.await {
             Ok(session) => session,
             Err(error) => {
                 // A seed such as `localhost` may be an alias, at which a node states its address.
@@ -111,6 +131,7 @@ async fn follow_any(
                 continue;
             }
         };
+        drop(dials);
         FirstContact::update(core, None);
         tracing::info!(member = %address, "client is following a cluster member");
         let error = session.follow().await;
@@ -120,6 +141,17 @@ async fn follow_any(
     }
     failures.truncate(MAX_LOGGED_FAILURES);
     Err(if failures.is_empty() { "there are no seeds".to_owned() } else { failures.join("; ") })
+}
+
+/// Returns the catalog service of a candidate, once the candidate has a link.
+async fn connect(core: &Arc<Core>, candidate: &Address) -> Result<RemoteRef, FollowError> {
+    let service =
+        RemoteRef::to_service(core, SERVICE_PATH, candidate).ok_or(FollowError::Address)?;
+    // A slow dial continues in the background, and the next round finds its link.
+    if timeout(CONNECT_WAIT, service.peer().connect()).await != Ok(true) {
+        return Err(service.unreached_error().into());
+    }
+    Ok(service)
 }
 
 fn warn(core: &Core, failures: &str) {
@@ -149,12 +181,15 @@ impl<'a> Session<'a> {
         replica: &'a Replica,
         member: &Address,
     ) -> Result<Self, FollowError> {
-        let service =
-            RemoteRef::to_service(core, SERVICE_PATH, member).ok_or(FollowError::Address)?;
-        // A slow dial continues in the background, and the next round finds its link.
-        if timeout(CONNECT_WAIT, service.peer().connect()).await != Ok(true) {
-            return Err(service.unreached_error().into());
-        }
+        Self::start(replica, member, connect(core, member).await?).await
+    }
+
+    /// Fetches the whole catalog of a connected member.
+    async fn start(
+        replica: &'a Replica,
+        member: &Address,
+        service: RemoteRef,
+    ) -> Result<Self, FollowError> {
         let mut session = Self { replica, member: member.clone(), service, cursor: None };
         session.catch_up().await?;
         Ok(session)
@@ -252,7 +287,12 @@ impl<'a> Session<'a> {
     }
 }
 
-/// How long a candidate may take to connect before the next candidate is tried.
+/// The time after which the limit on concurrent dials grows by the factor `WAVE_GROWTH`, from 1 up
+/// to `MAX_DIALS`.
+const WAVE_INTERVAL: Duration = Duration::from_millis(250);
+const WAVE_GROWTH: usize = 4;
+const MAX_DIALS: usize = 64;
+/// How long a candidate may take to connect in one round.
 const CONNECT_WAIT: Duration = Duration::from_secs(1);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the client checks its links, without any traffic.

@@ -100,9 +100,13 @@ impl Server {
         asker.reply_from_service(&reply);
     }
 
-    /// Returns whether this node has a valid view: as a member, or of itself outside any cluster.
+    /// Returns whether this node has a valid view: as a member, or of itself as a seed that waits
+    /// for its first member.
     fn is_available(&self) -> bool {
-        matches!(self.cluster.phase(), Phase::Idle | Phase::Member | Phase::Exiting)
+        match self.cluster.phase() {
+            Phase::Idle => !self.cluster.is_standalone(),
+            phase => matches!(phase, Phase::Member | Phase::Exiting),
+        }
     }
 
     /// Records a changed entry. Called under the lock of the shared state table.

@@ -6,7 +6,8 @@
 //! ```
 //!
 //! A singleton may temporarily have no running instance. Tells are then buffered until the
-//! singleton starts, and asks wait behind the tells.
+//! singleton starts, and asks wait behind the tells. The same applies to every group until the
+//! node's first contact with its cluster.
 //!
 //! An ask is queued for a member only once the link to that member is up, unless no other member is
 //! left. A member that has crashed unnoticed therefore delays the ask by a single dial.
@@ -19,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use tokio::time::{sleep_until, timeout, timeout_at};
 
-use super::topic::{Choice, GroupMember, PendingAskGuard, View};
+use super::topic::{Choice, GroupMember, PendingAskGuard, Target, View};
 use super::{Group, RouteAskError, RouteError};
 use crate::deterministic::watch;
 use crate::event::Reason;
@@ -46,12 +47,16 @@ struct Candidates<'a> {
 
 /// Sends a tell to one member, without waiting.
 pub(super) fn tell<M: Message>(group: &Group, message: &M) -> Result<(), RouteError> {
+    if group.must_buffer() {
+        return Ok(buffer(group, Target::Any, message)?);
+    }
     let view = group.view();
     let turn = group.round_robin.fetch_add(1, Ordering::Relaxed);
     // A singleton whose link is broken may have crashed, and would then restart elsewhere.
     let is_usable = |first: &usize| !view.has_standby_nodes || !view.members[*first].is_away();
-    let first = view.next(turn).filter(is_usable).filter(|_| group.topic.pending.is_empty());
-    let Some(first) = first else { return buffer(group, &view, None, message) };
+    let Some(first) = view.next(turn).filter(is_usable) else {
+        return tell_without_member(group, &view, Target::Any, message);
+    };
     let sender = group.sender.as_deref();
     let mut last_error = None;
     for index in view.candidates(first) {
@@ -74,6 +79,9 @@ pub(super) fn tell<M: Message>(group: &Group, message: &M) -> Result<(), RouteEr
 
 /// Sends a tell to one member, waiting until any candidate has capacity.
 pub(super) async fn send<M: Message + Sync>(group: &Group, message: &M) -> Result<(), RouteError> {
+    if group.is_starting() {
+        Box::pin(FirstContact::wait(&group.core)).await;
+    }
     if is_unknown(group) {
         Box::pin(wait_for_sync(group, now() + MEMBERS_TIMEOUT)).await;
         let missing = FirstContact::missing(&group.core);
@@ -126,6 +134,11 @@ where
     M: Askable<R>,
 {
     let deadline = deadline_after(wait);
+    if group.is_starting() {
+        Box::pin(wait_for_contact(group, deadline)).await?;
+    }
+    let groups = group.groups.as_ref().filter(|_| group.view().has_standby_nodes);
+    let _counted = groups.and_then(|groups| groups.count_ask(&group.topic));
     let mut lost = IndeterminateAsk::default();
     let mut candidates = Candidates::new(group, deadline);
     loop {
@@ -145,7 +158,7 @@ where
     }
 }
 
-async fn ask_one<M, R>(
+pub(super) async fn ask_one<M, R>(
     group: &Group,
     member: &GroupMember,
     message: &M,
@@ -162,37 +175,56 @@ where
     if group.repeats_lost_asks { actor.unless_unreachable(ask).await } else { ask.await }
 }
 
+/// Handles a tell for which `view` has no member. The tell is buffered if a member is expected.
+#[cold]
+pub(super) fn tell_without_member<M: Message>(
+    group: &Group,
+    view: &View,
+    target: Target,
+    message: &M,
+) -> Result<(), RouteError> {
+    if view.has_standby_nodes || FirstContact::is_imminent(&group.core) {
+        return Ok(buffer(group, target, message)?);
+    }
+    let (name, only) = (group.topic.name.to_string(), group.selector.to_string());
+    let missing = FirstContact::missing(&group.core).map(|why| RouteError::NoContact { why });
+    Err(missing.unwrap_or(RouteError::Empty { group: name, only }))
+}
+
 /// Buffers a tell until a singleton is running again, or until this node's first contact with its
-/// cluster. Otherwise returns `Empty`. `key` selects the member, as in `tell_by`.
+/// cluster.
 #[cold]
 pub(super) fn buffer<M: Message>(
     group: &Group,
-    view: &View,
-    key: Option<&str>,
+    target: Target,
     message: &M,
-) -> Result<(), RouteError> {
+) -> Result<(), TellError> {
     let core = &group.core;
-    let pending = &group.topic.pending;
-    let can_wait = view.has_standby_nodes || !pending.is_empty() || FirstContact::is_imminent(core);
-    let Some(groups) = group.groups.as_ref().filter(|_| can_wait) else {
-        let (name, only) = (group.topic.name.to_string(), group.selector.to_string());
-        let missing = FirstContact::missing(core).map(|why| RouteError::NoContact { why });
-        return Err(missing.unwrap_or(RouteError::Empty { group: name, only }));
-    };
-    if core.tasks.closing.is_cancelled() {
-        return Err(TellError::Stopped.into());
-    }
+    let groups = group.groups.as_ref().filter(|_| !core.tasks.closing.is_cancelled());
+    let groups = groups.ok_or(TellError::Stopped)?;
     let outbox = &core.settings.outbox;
     let limits = Limits { messages: outbox.max_frames, bytes: outbox.max_bytes };
     let mut tell = message.buffer(group.sender.as_deref())?;
-    if !view.has_standby_nodes {
-        tell.choice =
-            Some(Box::new(Choice { selector: group.selector.clone(), key: key.map(Box::from) }));
+    if !group.view().has_standby_nodes {
+        tell.choice = Some(Box::new(Choice { selector: group.selector.clone(), target }));
     }
-    if pending.push((), tell, limits)? {
+    if group.topic.pending.push((), tell, limits)? {
         groups.spawn_flush(core, Arc::clone(&group.topic));
     }
     Ok(())
+}
+
+/// Waits for the first contact. Fails if the contact is still imminent at `deadline`.
+pub(super) async fn wait_for_contact(
+    group: &Group,
+    deadline: Instant,
+) -> Result<(), RouteAskError> {
+    let is_late = timeout_at(deadline.into(), FirstContact::wait(&group.core)).await.is_err();
+    match FirstContact::missing(&group.core) {
+        Some(why) if is_late => Err(RouteAskError::NoContact { why }),
+        _ if group.is_starting() => Err(AskError::from(TellError::Stopped).into()),
+        _ => Ok(()),
+    }
 }
 
 fn is_unknown(group: &Group) -> bool {
@@ -201,7 +233,7 @@ fn is_unknown(group: &Group) -> bool {
 }
 
 /// Waits until a node that has just joined its cluster has learned the members of the group.
-async fn wait_for_sync(group: &Group, deadline: Instant) {
+pub(super) async fn wait_for_sync(group: &Group, deadline: Instant) {
     if let Some(groups) = &group.groups {
         drop(timeout_at(deadline.into(), groups.wait_for_sync(&group.core)).await);
     }

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use super::publish::{Decoder, item};
 use super::{BroadcastError, Group, PublishError, RouteAskError, RouteError, Subscribe, balance};
+use crate::node::clock::deadline_after;
 use crate::node::peer::encode::with_scratch;
-use crate::node::{Context, Encoded};
+use crate::node::{Context, Encoded, RemoteRef};
 use crate::service::routing::message::Untyped;
 use crate::service::stream::ReplyStream;
 
@@ -49,6 +50,14 @@ pub trait GroupExt {
         payload: &[u8],
         wait: Duration,
     ) -> Result<Encoded, RouteAskError>;
+
+    /// Returns a reference to each member that [`ask_all`](Group::ask_all) would ask. The caller
+    /// asks them, because each member may need another format.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of `ask_all`.
+    async fn members_to_ask(&self, wait: Duration) -> Result<Vec<RemoteRef>, RouteAskError>;
 
     /// Like [`tell_all`](Group::tell_all), but sends an already encoded message.
     ///
@@ -99,6 +108,11 @@ impl GroupExt for Group {
         wait: Duration,
     ) -> Result<Encoded, RouteAskError> {
         Ok(balance::ask(self, &Untyped { wire_name, payload }, wait).await?.0)
+    }
+
+    async fn members_to_ask(&self, wait: Duration) -> Result<Vec<RemoteRef>, RouteAskError> {
+        let view = self.complete_view(deadline_after(wait)).await?;
+        Ok(view.members.iter().filter_map(|member| self.reference(member)).collect())
     }
 
     fn tell_all_encoded(&self, wire_name: &str, payload: &[u8]) -> Result<usize, BroadcastError> {

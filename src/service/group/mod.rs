@@ -16,6 +16,7 @@
 mod balance;
 mod changes;
 pub(crate) mod encoded;
+mod gather;
 pub(super) mod publish;
 pub(super) mod rendezvous;
 pub(super) mod service;
@@ -30,17 +31,19 @@ use std::time::Duration;
 use parking_lot::RwLock;
 
 pub use self::changes::{GroupChange, GroupChanges};
+pub use self::gather::Replies;
 pub use self::publish::{
     PresenceChanges, PublishError, Published, Subscribe, SubscribeError, Subscription,
 };
 use self::service::Groups;
-use self::topic::{GroupMember, Selector, Topic, View};
+use self::topic::{GroupMember, Selector, Target, Topic, View};
 pub use self::typed::TypedGroup;
 use crate::codec::RemoteMessage;
 use crate::node::core::Core;
 use crate::node::hooks::ServicePlan;
 use crate::node::{Node, Peers, RemoteRef, TellError};
 use crate::path::{ActorPath, IntoActorPath, PathError};
+use crate::service::first_contact::FirstContact;
 use crate::service::routing::message::Message;
 pub use crate::service::routing::{RouteAskError, RouteError};
 use crate::service::state::{StateError, Write};
@@ -70,6 +73,16 @@ use crate::service::state::{StateError, Write};
 /// # Ok(()) }
 /// ```
 ///
+/// # First contact
+///
+/// A node with seeds does not know its groups when it starts. A client learns them from the first
+/// member that answers, and a member once all reachable members know that it has joined. Until this
+/// *first contact*, asks and sends wait, and tells and published messages are buffered within the
+/// limits of an outbox. A buffered tell to a group that turns out to be empty is a dead letter.
+///
+/// The wait ends after `association.give_up_after` at the latest, and the node then uses the
+/// members that it knows. A node that has no seeds other than itself does not wait.
+///
 /// # Failure behavior
 ///
 /// An actor leaves the group when it terminates, or when its node is downed or removed. Members on
@@ -79,7 +92,7 @@ use crate::service::state::{StateError, Write};
 /// A tell to one member of an empty group fails with [`RouteError::Empty`], whereas
 /// [`tell_all`](Self::tell_all) returns `Ok(0)`. The group of a [singleton](super::singleton) is an
 /// exception: while a node is on standby, tells to one member are buffered and asks wait for the
-/// singleton to start.
+/// singleton to start. A node that leaves its cluster first waits for those tells and asks.
 pub struct Group {
     core: Arc<Core>,
     groups: Option<Arc<Groups>>,
@@ -150,7 +163,8 @@ pub enum GroupError {
 pub struct BroadcastError {
     /// The number of members for which the message was queued.
     pub told: usize,
-    /// The members that were skipped, each with the error.
+    /// The members that were skipped, each with the error. Before the
+    /// [first contact](Group#first-contact), the list has only the known members, and may be empty.
     pub refused: Vec<(ActorPath, TellError)>,
 }
 
@@ -278,14 +292,15 @@ impl Group {
     /// Returns the members that this node knows, sorted by path.
     ///
     /// Members on leaving or unreachable nodes are omitted, unless the group would otherwise be
-    /// empty and is not a singleton with a standby node. Immediately after this node has joined a
-    /// cluster, the list may still be empty.
+    /// empty and is not a singleton with a standby node. Before the
+    /// [first contact](Self#first-contact), the list may be incomplete.
     #[must_use]
     pub fn members(&self) -> Vec<ActorPath> {
         self.view().members.iter().map(|member| member.path.clone()).collect()
     }
 
-    /// Waits until the group has at least `count` members, and returns the members.
+    /// Waits for the [first contact](Self#first-contact) and until the group has at least `count`
+    /// members, and returns the members.
     ///
     /// # Cancel safety
     ///
@@ -295,6 +310,12 @@ impl Group {
     ///
     /// Returns [`GroupError::Stopped`] if this node stops first.
     pub async fn when_members(&self, count: usize) -> Result<Vec<ActorPath>, GroupError> {
+        if self.is_starting() {
+            FirstContact::wait(&self.core).await;
+            if self.is_starting() {
+                return Err(GroupError::Stopped);
+            }
+        }
         let mut changes = self.topic.changes.subscribe();
         loop {
             changes.mark_unchanged();
@@ -379,19 +400,30 @@ impl Group {
     /// Returns `RouteError` if the group is empty or the message could not be queued. Nothing was
     /// sent.
     pub fn tell_by<M: RemoteMessage>(&self, key: &str, message: &M) -> Result<(), RouteError> {
+        let target = || Target::OwnerOf(key.into());
+        if self.must_buffer() {
+            return Ok(balance::buffer(self, target(), message)?);
+        }
         let view = self.view();
-        let Some(member) = view.by_key(key).filter(|_| self.topic.pending.is_empty()) else {
-            return balance::buffer(self, &view, Some(key), message);
+        let Some(member) = view.by_key(key) else {
+            return balance::tell_without_member(self, &view, target(), message);
         };
         Ok(self.actor(member)?.tell_as(self.sender.as_deref(), message)?)
     }
 
     /// Returns a reference to the member that currently [owns](Self::tell_by) `key`, for use with
     /// `send` or `ask`. Returns `None` if the group is empty.
+    ///
+    /// This method cannot wait for the [first contact](Self#first-contact). On a node that has just
+    /// started, call [`when_members`](Self::when_members) first.
     #[must_use]
     pub fn member_for(&self, key: &str) -> Option<RemoteRef> {
-        let view = self.view();
-        let actor = self.actor(view.by_key(key)?).ok()?.clone();
+        self.reference(self.view().by_key(key)?)
+    }
+
+    /// Returns a reference to a member that names the sender of this handle.
+    fn reference(&self, member: &GroupMember) -> Option<RemoteRef> {
+        let actor = self.actor(member).ok()?.clone();
         Some(match &self.sender {
             Some(sender) => actor.sent_by_local(Arc::clone(sender)),
             None => actor,
@@ -404,6 +436,9 @@ impl Group {
     /// not delay the other members; the next broadcast starts with that member. To reach many
     /// members on a node, use [`publish`](Self::publish).
     ///
+    /// Before the [first contact](Self#first-contact), the message is buffered for all members, and
+    /// the result counts only those that this node knows already.
+    ///
     /// # Errors
     ///
     /// Returns [`BroadcastError`] if the message could not be queued for some members. The error
@@ -413,7 +448,16 @@ impl Group {
     }
 
     fn broadcast(&self, message: &impl Message) -> Result<usize, BroadcastError> {
+        let must_buffer = self.must_buffer();
         let view = self.view();
+        if must_buffer && (!view.has_standby_nodes || self.is_starting()) {
+            let buffered = balance::buffer(self, Target::All, message);
+            return buffered.map(|()| view.members.len()).map_err(|error| {
+                let paths = view.members.iter().map(|member| member.path.clone());
+                let refused = paths.map(|path| (path, error.clone())).collect();
+                BroadcastError { told: 0, refused }
+            });
+        }
         let sender = self.sender.as_deref();
         let count = view.members.len();
         let first = self.topic.broadcast_start.load(Ordering::Relaxed).min(count);
@@ -437,6 +481,17 @@ impl Group {
         }
         refused.sort_by(|(one, _), (other, _)| one.cmp(other));
         if refused.is_empty() { Ok(told) } else { Err(BroadcastError { told, refused }) }
+    }
+
+    /// Returns whether this node is still waiting for its first contact.
+    fn is_starting(&self) -> bool {
+        self.groups.as_ref().is_some_and(|groups| groups.is_starting(&self.core))
+    }
+
+    /// Returns whether a tell has to wait for the first contact, or behind earlier tells. The
+    /// members must be read after this call, because they may be incomplete before it.
+    fn must_buffer(&self) -> bool {
+        self.is_starting() || !self.topic.pending.is_empty()
     }
 
     fn actor<'a>(&self, member: &'a GroupMember) -> Result<&'a RemoteRef, TellError> {
@@ -483,7 +538,10 @@ impl Clone for Group {
 debug_by!(Group, |group| group.topic.name);
 
 fn first_failure(refused: &[(ActorPath, TellError)]) -> String {
-    refused.first().map(|(path, error)| format!("{path}: {error}")).unwrap_or_default()
+    match refused.first() {
+        Some((path, error)) => format!("{path}: {error}"),
+        None => "the message could not be buffered until the members are known".to_owned(),
+    }
 }
 
 /// The startup definition of the group service.

@@ -37,8 +37,10 @@ pub(super) struct Topic {
     views: Mutex<HashMap<Selector, Arc<View>>>,
     /// Whether the group was looked up recently.
     pub(super) is_used: AtomicBool,
-    /// The tells that are buffered until a singleton's group has a member.
+    /// The tells that are buffered until the first contact, or until a singleton is running.
     pub(super) pending: PendingQueue<()>,
+    /// The number of pending asks to a singleton, for which this node waits before it leaves.
+    pub(super) singleton_asks: AtomicUsize,
     /// The index of the member with which a broadcast starts, so that a full outbox does not always
     /// exclude the same members.
     pub(super) broadcast_start: AtomicUsize,
@@ -91,11 +93,21 @@ pub(super) struct NodeMembers {
     pub(super) node: Option<RemoteRef>,
 }
 
-/// How a buffered tell to an ordinary group chooses its member.
+/// How a buffered tell to an ordinary group chooses its members.
 pub(super) struct Choice {
     pub(super) selector: Selector,
-    pub(super) key: Option<Box<str>>,
+    pub(super) target: Target,
 }
+
+/// The members to which a tell goes.
+pub(super) enum Target {
+    Any,
+    OwnerOf(Box<str>),
+    All,
+}
+
+/// A guard that counts as a pending ask to a singleton until it is dropped.
+pub(super) struct SingletonAsk<'a>(&'a Topic);
 
 /// A filter that selects group members by the roles and the data centre of their nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -117,6 +129,7 @@ impl Topic {
             views: Mutex::default(),
             is_used: AtomicBool::new(true),
             pending: PendingQueue::default(),
+            singleton_asks: AtomicUsize::new(0),
             broadcast_start: AtomicUsize::new(0),
         }
     }
@@ -167,6 +180,19 @@ impl Topic {
             known.retain(|_, member| Arc::strong_count(member) > 1);
         }
         members
+    }
+}
+
+impl<'a> SingletonAsk<'a> {
+    pub(super) fn new(topic: &'a Topic) -> Self {
+        topic.singleton_asks.fetch_add(1, Ordering::Relaxed);
+        Self(topic)
+    }
+}
+
+impl Drop for SingletonAsk<'_> {
+    fn drop(&mut self) {
+        self.0.singleton_asks.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

@@ -3,9 +3,14 @@
 use std::marker::PhantomData;
 use std::time::Duration;
 
-use super::{BroadcastError, Group, RouteAskError, RouteError};
+use super::{
+    BroadcastError, Group, GroupChanges, GroupError, PresenceChanges, PublishError, Replies,
+    RouteAskError, RouteError, Subscribe, SubscribeError,
+};
 use crate::codec::RemoteMessage;
 use crate::node::{Handles, TypedRef};
+use crate::path::{ActorPath, IntoActorPath, PathError};
+use crate::service::state::Write;
 
 /// A handle to a group whose actors are of kind `A`. Works like [`Group`], but accepts only the
 /// messages that `A` [handles](Handles).
@@ -45,11 +50,84 @@ impl Group {
 }
 
 impl<A> TypedGroup<A> {
-    /// Returns the untyped handle, which accepts any message and lets actors join and leave the
-    /// group.
+    /// Returns the untyped handle, which accepts any message.
     #[must_use]
     pub fn untyped(&self) -> &Group {
         &self.untyped
+    }
+
+    /// Restricts this handle to members on nodes with this role, like [`Group::role`].
+    #[must_use]
+    pub fn role(self, role: impl Into<String>) -> Self {
+        self.untyped.role(role).typed()
+    }
+
+    /// Restricts this handle to members in this data centre.
+    #[must_use]
+    pub fn data_centre(self, name: impl Into<String>) -> Self {
+        self.untyped.data_centre(name).typed()
+    }
+
+    /// Names the local actor `sender` as the sender of all messages sent through this handle.
+    #[must_use]
+    pub fn sent_by(self, sender: &ActorPath) -> Self {
+        self.untyped.sent_by(sender).typed()
+    }
+
+    /// Makes [`ask_any`](Self::ask_any) retry at another member if a member goes away before
+    /// replying. See [`Group::repeat_lost_asks`].
+    #[must_use]
+    pub fn repeat_lost_asks(self) -> Self {
+        self.untyped.repeat_lost_asks().typed()
+    }
+
+    /// Adds a local actor to the group. Nothing verifies that the actor is of kind `A`.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`Group::join`].
+    pub fn join(&self, actor: impl IntoActorPath) -> Result<Write, GroupError> {
+        self.untyped.join(actor)
+    }
+
+    /// Removes a local actor from the group. Returns `None` if the actor was not in the group.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`Group::leave`].
+    pub fn leave(&self, actor: impl IntoActorPath) -> Result<Option<Write>, PathError> {
+        self.untyped.leave(actor)
+    }
+
+    /// Returns the name of the group.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.untyped.name()
+    }
+
+    /// Returns the members that this node knows, like [`Group::members`].
+    #[must_use]
+    pub fn members(&self) -> Vec<ActorPath> {
+        self.untyped.members()
+    }
+
+    /// Waits until the group has at least `count` members, and returns the members.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`Group::when_members`].
+    pub async fn when_members(&self, count: usize) -> Result<Vec<ActorPath>, GroupError> {
+        self.untyped.when_members(count).await
+    }
+
+    /// Returns a stream of membership changes, like [`Group::changes`].
+    #[must_use]
+    pub fn changes(&self) -> GroupChanges {
+        self.untyped.changes()
     }
 
     /// Sends a message to one member, without waiting.
@@ -129,6 +207,65 @@ impl<A> TypedGroup<A> {
         A: Handles<M>,
     {
         self.untyped.tell_all(message)
+    }
+
+    /// Sends a message to all members concurrently, and returns one result for each member.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. Dropping the future cancels the asks, but members may still
+    /// process the message.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`Group::ask_all`].
+    pub async fn ask_all<M: RemoteMessage>(
+        &self,
+        message: &M,
+        wait: Duration,
+    ) -> Result<Replies<A::Reply>, RouteAskError>
+    where
+        A: Handles<M>,
+    {
+        self.untyped.ask_all(message, wait).await
+    }
+
+    /// Sends a message to the subscribers and the members, like [`Group::publish`].
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`Group::publish`].
+    pub fn publish<M: RemoteMessage>(&self, message: &M) -> Result<(), PublishError>
+    where
+        A: Handles<M>,
+    {
+        self.untyped.publish(message)
+    }
+
+    /// Subscribes to the messages that are published to this group, like [`Group::subscribe`].
+    pub fn subscribe<M: RemoteMessage>(&self) -> Subscribe<M>
+    where
+        A: Handles<M>,
+    {
+        self.untyped.subscribe()
+    }
+
+    /// Returns the labels of this group's subscriptions on all nodes.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`Group::present`].
+    pub async fn present(&self) -> Result<Vec<String>, SubscribeError> {
+        self.untyped.present().await
+    }
+
+    /// Returns a stream of the results of [`present`](Self::present).
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`Group::presence_changes`].
+    pub async fn presence_changes(&self) -> Result<PresenceChanges, SubscribeError> {
+        self.untyped.presence_changes().await
     }
 }
 

@@ -37,6 +37,16 @@ pub(in crate::service) struct Limits {
     pub(in crate::service) bytes: usize,
 }
 
+/// The receivers of a buffered tell.
+pub(in crate::service) enum Receivers {
+    /// The tell waits for this receiver's capacity.
+    One(RemoteRef),
+    /// The copy for a receiver without capacity becomes a dead letter.
+    All(Vec<RemoteRef>),
+    /// The tell becomes a dead letter with this description.
+    Nobody(String),
+}
+
 #[derive(Debug, Default)]
 struct State<K> {
     /// Contains no empty queues.
@@ -111,16 +121,24 @@ impl<K: Eq + Hash> PendingQueue<K> {
         self.remove_while(route, |receiver, tell| try_send(receiver.borrow(), tell))
     }
 
-    /// Like [`flush`](Self::flush), but routes each tell by itself. The error of `route` describes
-    /// why a tell becomes a dead letter, and `None` keeps the tell and all later tells.
+    /// Like [`flush`](Self::flush), but routes each tell by itself. If `route` returns `None`,
+    /// the tell and all later tells are kept.
     pub(in crate::service) fn flush_each(
         &self,
         core: &Core,
-        route: impl Fn(&BufferedTell) -> Option<Result<RemoteRef, String>>,
+        route: impl Fn(&BufferedTell) -> Option<Receivers>,
     ) -> bool {
         let consume = |(): &(), tell: &BufferedTell| match route(tell) {
-            Some(Ok(receiver)) => try_send(&receiver, tell),
-            Some(Err(detail)) => {
+            Some(Receivers::One(receiver)) => try_send(&receiver, tell),
+            Some(Receivers::All(receivers)) => {
+                for receiver in &receivers {
+                    if !try_send(receiver, tell) {
+                        tell.discard(core, Reason::OutboxFull, &TellError::Full.to_string());
+                    }
+                }
+                true
+            }
+            Some(Receivers::Nobody(detail)) => {
                 tell.discard(core, Reason::Unreachable, &detail);
                 true
             }

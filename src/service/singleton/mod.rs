@@ -24,9 +24,10 @@
 //!   the reachable half.
 //! - If all members leave, newly started nodes join the node that is still draining and wait,
 //!   provided that the draining node is a seed or in their members file.
-//! - A *sender* that leaves during a handover waits for its buffered tells, as long as a member
+//! - A *sender* that leaves waits for its buffered tells and its pending asks, as long as a member
 //!   remains that could run the singleton. The sender waits up to 17 s of a 30 s shutdown deadline,
-//!   or three quarters of `cluster.leave_timeout`. The remaining tells become dead letters.
+//!   or three quarters of `cluster.leave_timeout`. The remaining tells become dead letters. The
+//!   sender does not wait for asks that begin after its actors have finished.
 //!
 //! # Crashes without a roster
 //!
@@ -69,7 +70,7 @@ use crate::codec::RemoteMessage;
 use crate::deterministic::watch;
 use crate::lease::NodeLease;
 use crate::node::hooks::ServicePlan;
-use crate::node::{Actor, LocalActor, Node, Peers, RegisterError};
+use crate::node::{Actor, LocalActor, Node, Peers, RegisterError, TypedActor};
 use crate::path::{ActorPath, PathError};
 use crate::service::group::topic::Selector;
 use crate::service::takeover::Takeover;
@@ -171,8 +172,8 @@ pub(in crate::service) const NEEDS_MEMBERS_FILE: &str = "could run twice after a
 
 /// An actor that can run as a singleton, as returned by the closure of [`Node::singleton_with`].
 ///
-/// This trait is implemented for [`LocalActor`], and for the path at which an adapter has
-/// registered an actor of another framework.
+/// This trait is implemented for [`LocalActor`] and [`TypedActor`], and for the path at which an
+/// adapter has registered an actor of another framework.
 pub trait SingletonActor {
     /// Whether the node polls the actor itself, and can therefore suspend it.
     #[doc(hidden)]
@@ -191,6 +192,14 @@ impl SingletonActor for LocalActor {
 
     fn into_local(self, _: &Node) -> Result<LocalActor, RegisterError> {
         Ok(self)
+    }
+}
+
+impl<P> SingletonActor for TypedActor<P> {
+    const IS_BUILT_IN: bool = true;
+
+    fn into_local(self, _: &Node) -> Result<LocalActor, RegisterError> {
+        Ok(self.into())
     }
 }
 

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use tokio::time::timeout;
 
 use super::item::{Formats, form_of};
 use super::pdu::{ForActors, is_valid_name};
@@ -46,7 +45,7 @@ impl EarlyCopies {
             return false;
         }
         let mut guard = self.held.lock();
-        if guard.is_none() && !FirstContact::is_imminent(&group.core) {
+        if guard.is_none() && !group.is_starting() {
             self.is_over.store(true, Ordering::Release);
             return false;
         } else if guard.is_none() {
@@ -57,8 +56,9 @@ impl EarlyCopies {
             });
         }
         let held = guard.get_or_insert_default();
-        if held.bytes < MAX_EARLY_BYTES {
-            held.bytes += EARLY_MESSAGE_BYTES + item.len();
+        let limits = &group.core.settings.outbox;
+        if held.messages.len() < limits.max_frames && held.bytes < limits.max_bytes {
+            held.bytes += item.len();
             held.messages.push_back((group.clone(), formats.clone(), item.to_vec()));
         } else {
             drop(guard);
@@ -67,13 +67,13 @@ impl EarlyCopies {
         true
     }
 
-    async fn send_after_contact(Group { core, groups, .. }: &Group) {
-        let Some(groups) = groups else { return };
-        let synced = timeout(core.settings.association.give_up_after, groups.wait_for_sync(core));
-        let synced = core.tasks.closing.run_until_cancelled(synced).await;
-        let has_contact = matches!(synced, Some(Ok(()))) && !core.tasks.closing.is_cancelled();
+    async fn send_after_contact(waiter: &Group) {
+        let Group { core, groups: Some(groups), .. } = waiter else { return };
+        FirstContact::wait(core).await;
+        let has_started = !waiter.is_starting() && !core.tasks.closing.is_cancelled();
+        let has_contact = FirstContact::missing(core).is_none();
         while let Some((group, formats, item)) = groups.hub.early_copies.take() {
-            if !has_contact {
+            if !has_started || !has_contact && group.view().members.is_empty() {
                 report(&group, &formats, 1, Reason::Unreachable, NO_CONTACT);
                 continue;
             }
@@ -146,7 +146,3 @@ fn reason_for(error: &TellError) -> Reason {
 }
 
 const NO_CONTACT: &str = "the group's actors are unknown, because no seed has answered";
-/// The most bytes of messages that wait for the first contact.
-const MAX_EARLY_BYTES: usize = 16 * 1024 * 1024;
-/// The memory that such a message takes in addition to its item.
-const EARLY_MESSAGE_BYTES: usize = 256;

@@ -1,6 +1,7 @@
 //! Groups and the catalog: a member publishes the group entries, and a client reads them.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::entry::{GroupEntry, PREFIX, state_of};
 use super::{Groups, LiveNode};
@@ -54,6 +55,22 @@ impl Groups {
             (listed.node.address().clone(), node)
         });
         nodes.collect()
+    }
+
+    /// Returns whether calls must wait, because the first contact is imminent and the member lists
+    /// may be incomplete. A node that is its own only seed has nobody to wait for.
+    pub(in crate::service::group) fn is_starting(&self, core: &Core) -> bool {
+        if self.has_started.load(Ordering::Acquire) {
+            return false;
+        }
+        let expects_others = self.catalog.is_some() || self.cluster.expects_others();
+        if expects_others && FirstContact::is_imminent(core) {
+            return true;
+        }
+        // The maintenance task may not have seen the change that has ended the wait.
+        self.refresh_members(core);
+        self.has_started.store(true, Ordering::Release);
+        false
     }
 
     /// Waits until this node has learned the cluster's groups for the first time.

@@ -75,6 +75,10 @@ impl Groups {
         let is_stopped = matches!(self.cluster.phase(), Phase::Stopped(_));
         let is_joining =
             state.self_member().is_some_and(|member| member.status() == MemberStatus::Joining);
+        if is_joining {
+            // A node that has left may join again.
+            self.is_leaving.store(false, Ordering::Relaxed);
+        }
         let before = Arc::clone(&self.live_nodes.read());
         let knew_before = |node: &UniqueAddress| {
             before

@@ -53,6 +53,10 @@ pub(crate) struct Groups {
     /// The changed entries with this node's address, regardless of which node wrote the change.
     dirty: Mutex<HashSet<EntryId>>,
     is_polling: AtomicBool,
+    /// Whether calls have stopped waiting for the first contact.
+    has_started: AtomicBool,
+    /// Whether this node is about to leave, and has stopped counting new asks to singletons.
+    is_leaving: AtomicBool,
     pub(super) hub: Arc<Hub>,
 }
 
@@ -112,6 +116,8 @@ impl Groups {
             refreshing: Mutex::default(),
             dirty: Mutex::default(),
             is_polling: AtomicBool::new(false),
+            has_started: AtomicBool::new(false),
+            is_leaving: AtomicBool::new(false),
             states: Arc::clone(&states),
             catalog: core.slots.get(),
             hub: Hub::new(core, cluster),
@@ -389,7 +395,7 @@ const MAX_DIRTY: usize = 16_384;
 const COUNTER_PRUNE_THRESHOLD: usize = 1_024;
 /// The maximum number of groups that are retained without a handle.
 const MAX_RECENT: usize = 1_024;
-/// The number of times that a leaving node waits for its buffered tells to singletons. Each wait
+/// The number of times that a leaving node waits for its tells and asks to singletons. Each wait
 /// gets the time limit of one service hook.
 const LEAVE_WAIT_ROUNDS: usize = 3;
 #[cfg(test)]

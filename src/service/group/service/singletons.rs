@@ -14,13 +14,12 @@ use crate::address::{Uid, UniqueAddress};
 use crate::deterministic::HashSet;
 use crate::event::Reason;
 use crate::membership::{MemberStatus, Phase};
-use crate::node::RemoteRef;
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::service::first_contact::FirstContact;
-use crate::service::group::topic::Choice;
-use crate::service::group::topic::{Selector, Topic};
+use crate::service::group::topic::{Choice, GroupMember, Selector, SingletonAsk, Target, Topic};
 use crate::service::routing::message::BufferedTell;
+use crate::service::routing::pending::Receivers;
 use crate::service::state::pdu::Entry;
 
 impl Groups {
@@ -94,9 +93,20 @@ impl Groups {
         self.entries(name).iter().filter_map(node).collect()
     }
 
-    /// Waits until no tells are buffered for any singleton that another member can run. Members
-    /// that are leaving too are ignored, because they will not run the singleton.
+    /// Makes this node wait for an ask to a singleton before it leaves. Once that wait has begun,
+    /// new asks are not counted, because a busy caller would keep the node in its cluster.
+    pub(in crate::service::group) fn count_ask<'a>(
+        &self,
+        topic: &'a Topic,
+    ) -> Option<SingletonAsk<'a>> {
+        (!self.is_leaving.load(Ordering::Relaxed)).then(|| SingletonAsk::new(topic))
+    }
+
+    /// Waits until no tells are buffered and no asks are pending for any singleton that another
+    /// member can run. Members that are leaving too are ignored, because they will not run the
+    /// singleton.
     pub(super) async fn wait_until_flushed(&self) {
+        self.is_leaving.store(true, Ordering::Relaxed);
         let runs_elsewhere = |name: &str| {
             let state = self.cluster.state();
             let standbys = self.standby_nodes(name);
@@ -108,42 +118,46 @@ impl Groups {
         };
         let has_pending = || {
             let topics: Vec<_> = self.topics.lock().values().filter_map(Weak::upgrade).collect();
-            topics.iter().any(|topic| !topic.pending.is_empty() && runs_elsewhere(&topic.name))
+            topics.iter().any(|topic| {
+                let has_asks = topic.singleton_asks.load(Ordering::Relaxed) > 0;
+                (has_asks || !topic.pending.is_empty()) && runs_elsewhere(&topic.name)
+            })
         };
         while has_pending() {
             sleep(RETRY_DELAY).await;
         }
     }
 
-    /// Returns the receiver of a buffered tell, or the reason why there will be none. Returns
-    /// `None` if the tell has to wait.
-    fn route(
-        &self,
-        core: &Arc<Core>,
-        topic: &Topic,
-        tell: &BufferedTell,
-    ) -> Option<Result<RemoteRef, String>> {
-        let is_known = FirstContact::missing(core).is_none();
-        let select = |selector: &Selector| topic.view(selector, || self.view(topic, selector));
-        let all = select(&Selector::default());
-        let choice = tell.choice.as_ref().and_then(|choice| choice.downcast_ref::<Choice>());
-        let Some(Choice { selector, key }) = choice.filter(|_| !all.has_standby_nodes) else {
-            let first = all.members.first()?.actor(core).ok();
-            return first.filter(|actor| !actor.is_unreachable()).cloned().map(Ok);
-        };
-        let view = select(selector);
-        // A key would select another member from an incomplete list.
-        let is_incomplete = key.is_some() && FirstContact::is_imminent(core);
-        if is_incomplete || view.members.is_empty() && !is_known {
+    /// Returns the receivers of a buffered tell, or `None` if the tell has to wait.
+    fn route(&self, core: &Arc<Core>, topic: &Topic, tell: &BufferedTell) -> Option<Receivers> {
+        if self.is_starting(core) {
             return None;
         }
-        let turn = self.round_robin(&topic.name, selector).fetch_add(1, Ordering::Relaxed);
-        let member = match &key {
-            Some(key) => view.by_key(key),
-            None => view.next(turn).and_then(|index| view.members.get(index)),
+        let is_known = FirstContact::missing(core).is_none();
+        let select = |selector: &Selector| topic.view(selector, || self.view(topic, selector));
+        let actor = |member: &Arc<GroupMember>| member.actor(core).ok().cloned();
+        let all = select(&Selector::default());
+        let choice = tell.choice.as_ref().and_then(|choice| choice.downcast_ref::<Choice>());
+        let Some(Choice { selector, target }) = choice.filter(|_| !all.has_standby_nodes) else {
+            let first = all.members.first().and_then(actor);
+            return first.filter(|actor| !actor.is_unreachable()).map(Receivers::One);
         };
-        let actor = member.and_then(|member| member.actor(core).ok()).cloned();
-        Some(actor.ok_or_else(|| format!("the group `{}` has no members", topic.name)))
+        let view = select(selector);
+        if view.members.is_empty() && !is_known {
+            return None;
+        }
+        let member = match target {
+            Target::All => {
+                return Some(Receivers::All(view.members.iter().filter_map(actor).collect()));
+            }
+            Target::OwnerOf(key) => view.by_key(key),
+            Target::Any => {
+                let turn = self.round_robin(&topic.name, selector).fetch_add(1, Ordering::Relaxed);
+                view.next(turn).and_then(|index| view.members.get(index))
+            }
+        };
+        let nobody = || Receivers::Nobody(format!("the group `{}` has no members", topic.name));
+        Some(member.and_then(actor).map_or_else(nobody, Receivers::One))
     }
 
     /// Spawns a task that waits for the group's first member and then flushes the buffered tells.
@@ -165,6 +179,7 @@ impl Groups {
             let mut last_handover = None;
             while let Some(since) = topic.pending.oldest() {
                 changes.mark_unchanged();
+                let expects_contact = FirstContact::is_imminent(core);
                 let has_receiver = Cell::new(false);
                 let route = |tell: &BufferedTell| {
                     let route = groups.route(core, topic, tell);
@@ -177,8 +192,6 @@ impl Groups {
                     sleep(RETRY_DELAY).await;
                     continue;
                 }
-                let poll_interval =
-                    if FirstContact::is_imminent(core) { RETRY_DELAY } else { LINK_POLL_INTERVAL };
                 // This node will not rejoin, so expire the tells now instead of letting them delay
                 // later tells. A shutdown accounts for its own undelivered tells.
                 if groups.cluster.will_not_rejoin() && !core.is_stopping() {
@@ -191,10 +204,12 @@ impl Groups {
                 let in_handover = groups.handover_source(core, &topic.name).is_some();
                 last_handover = in_handover.then(now).or(last_handover);
                 let since = last_handover.map_or(since, |until| since.max(until));
+                let is_closing = core.tasks.closing.is_cancelled();
                 tokio::select! { biased;
                     _ = changes.changed() => {}
+                    () = FirstContact::wait(core), if expects_contact && !is_closing => {}
                     // The link to the member may have been restored.
-                    () = sleep(poll_interval) => {}
+                    () = sleep(LINK_POLL_INTERVAL) => {}
                     () = sleep_until((since + timeout).into()), if !in_handover => {
                         let until = now().checked_sub(timeout);
                         let detail = match groups.cluster.phase() {

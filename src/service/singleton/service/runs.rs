@@ -211,12 +211,14 @@ impl Task {
         let quiet_period = QUIET_PERIOD + 4 * barrier.round_trip().min(MAX_ROUND_TRIP);
         let mut last_turns = None;
         let mut idle_since = now();
+        let pipes_deadline = now() + PIPES_TIMEOUT;
         let mut stop_reason = self.forced_stop_reason(LEAVE_NOTICE_TIMEOUT);
         while stop_reason.is_none() && timeout(DRAIN_POLL_INTERVAL, actor.stopped()).await.is_err()
         {
             let is_flushed = barrier.is_complete();
             let turns = self.core.directory.fetch_count_if_idle(path);
-            if !is_flushed || turns.is_none() || turns != last_turns {
+            let awaits_pipes = actor.has_pipes() && now() < pipes_deadline;
+            if !is_flushed || awaits_pipes || turns.is_none() || turns != last_turns {
                 (last_turns, idle_since) = (turns, now());
             }
             if now().saturating_duration_since(idle_since) >= quiet_period {
@@ -275,6 +277,8 @@ impl Task {
 /// added. The period allows for senders that were waiting for capacity when the actor left its
 /// group.
 const QUIET_PERIOD: Duration = Duration::from_millis(200);
+/// How long a drain waits for piped futures, which may never complete.
+const PIPES_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a stopping singleton is checked for remaining work. Mailboxes do not signal that they
 /// are idle.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);

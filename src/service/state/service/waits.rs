@@ -12,7 +12,7 @@ use super::{SERVICE_PATH, StateService};
 use crate::address::UniqueAddress;
 use crate::backoff::Backoff;
 use crate::deterministic::HashSet;
-use crate::membership::{MemberStatus, Phase};
+use crate::membership::{Member, MemberStatus, Phase};
 use crate::node::RemoteRef;
 use crate::node::clock::now;
 use crate::node::cluster::ClusterView;
@@ -101,7 +101,9 @@ impl StateService {
             }
             self.synced_uid.store(local_uid, Ordering::Release);
         }
-        FirstContact::update(core, None);
+        if is_known_to_members(&view.borrow()) {
+            FirstContact::update(core, None);
+        }
     }
 
     /// Like [`wait_for_sync`](Self::wait_for_sync), but also waits while the members that this node
@@ -201,10 +203,14 @@ impl StateService {
         }
     }
 
-    /// Ends the wait for the first contact once this node has joined, and has fetched the entries.
-    /// A node that does not use them yet fetches nothing, so that it causes no traffic.
+    /// Ends the wait for the first contact once the members know this node, and this node has
+    /// fetched the entries. A node that does not use them yet fetches nothing, so that it causes no
+    /// traffic.
     pub(super) async fn await_first_contact(self: Arc<Self>, core: Arc<Core>) {
-        drop(self.cluster.view().wait_for(|view| view.phase != Phase::Joining).await);
+        let mut view = self.cluster.view();
+        drop(view.wait_for(|view| view.phase != Phase::Joining).await);
+        FirstContact::update(&core, Some("it has joined, but not all members have answered yet"));
+        drop(view.wait_for(is_known_to_members).await);
         let deadline = now() + FIRST_USE_WAIT;
         let is_used = || self.is_started.load(Ordering::Acquire);
         while !is_used() && !self.other_members(&[]).is_empty() && now() < deadline {
@@ -212,8 +218,25 @@ impl StateService {
         }
         if !FirstContact::end_unless(&core, is_used) {
             self.wait_for_sync(&core).await;
+            FirstContact::update(&core, None);
         }
     }
+}
+
+/// Returns whether all reachable members know that this node has joined, or this node has stopped
+/// trying to join. The actors of any other member may refuse this node's messages.
+fn is_known_to_members(view: &ClusterView) -> bool {
+    let state = &view.state;
+    let knows = |member: &Member| {
+        let node = member.node();
+        node == state.own()
+            || state.seen().contains(node)
+            || state.unreachable().contains(node)
+            || member.status().is_ending()
+    };
+    let is_new = state.self_member().is_some_and(|own| own.status() == MemberStatus::Joining);
+    view.phase != Phase::Joining
+        && (view.is_outside() || !is_new || state.members().iter().all(knows))
 }
 
 /// Asks `members` to store an entry, and returns the members that acknowledged. Returns as soon as
