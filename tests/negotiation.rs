@@ -481,6 +481,24 @@ async fn actor_receives_old_versions_converted_to_newest() {
 }
 
 #[tokio::test]
+async fn success_uses_the_version_of_an_asker_that_lacks_the_refusal() {
+    #[derive(Debug, Clone, Serialize, Deserialize)]
+    struct SoldOut;
+
+    impl RemoteMessage for SoldOut {
+        const MANIFEST: &'static str = "shop.v1.SoldOut";
+        type Codec = Bincode;
+    }
+
+    on_each_transport(async |net| {
+        let ada = node(&net, new::SHOP).await;
+        let bob = node(&net, old::SHOP).await;
+        assert_eq!(ask_for_reply(&ada, Ok::<_, SoldOut>(new_item(1)), &bob).await, Ok(old_item(1)));
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn composite_reply_uses_versions_that_asker_accepts() {
     on_each_transport(async |net| {
         let ada = node(&net, new::SHOP).await;

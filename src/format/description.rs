@@ -26,7 +26,6 @@ impl Description {
         Self { format: format.into(), plan: OnceLock::new(), interned: OnceLock::new() }
     }
 
-    #[cfg(feature = "admin")]
     pub(crate) fn format(&self) -> &str {
         &self.format
     }

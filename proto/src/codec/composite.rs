@@ -18,6 +18,7 @@ mod decodable;
 mod name;
 mod parts;
 mod stored;
+mod success;
 #[cfg(test)]
 mod tests;
 
@@ -39,6 +40,9 @@ pub use self::name::{MADE, spelled};
 use self::name::{NAME_BYTES, Name, composite_name, name_as_str};
 use self::parts::{is_accepted, is_preferred_accepted, manifest, sendable_versions, write};
 pub use self::stored::{decode_stored, encode_stored};
+use self::success::DecodeSuccess;
+pub use self::success::Success;
+pub(super) use self::success::versions;
 use super::encoding::Accepts;
 use super::format::{Descriptor, Parts};
 use super::framed::{FRAMED, Reader, Writer};
@@ -255,6 +259,7 @@ pub struct MadeOf<M: 'static> {
     decodable_versions: fn() -> Vec<DecodableVersion<M>>,
     decode: DecodeNamed<M>,
     pub(super) from_part: FromPart<M>,
+    from_success: Option<DecodeSuccess<M>>,
     codecs: Codecs,
     /// Appends the framed content of the version with the given index.
     pub(super) write_framed: fn(&M, usize, &mut Writer<'_>) -> Result<(), CodecFault>,
@@ -275,6 +280,7 @@ const fn composite_support<M: Composite>() -> MadeOf<M> {
         decodable_versions: M::decodable_versions,
         decode: decode_named,
         from_part: M::FROM_PART,
+        from_success: M::FROM_SUCCESS,
         codecs: M::CODECS,
         write_framed: |message, index, out| {
             message.write_framed(part_versions(index, M::PART_VERSIONS), out)

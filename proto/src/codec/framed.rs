@@ -285,6 +285,19 @@ pub(super) fn find_in_parts<T>(
     reader.find(shape, find).ok().flatten()
 }
 
+/// Returns the flag of a `Result`, and the wire name and the bytes of its part. A nested composite
+/// has no wire name.
+pub(super) fn split_result(bytes: &[u8]) -> Option<(bool, Option<&str>, &[u8])> {
+    let split = Reader::decode(bytes, |reader| {
+        let flag = reader.flag()?;
+        match reader.take(1)? {
+            [NESTED] => Ok((flag, None, std::mem::take(&mut reader.rest))),
+            first => reader.encoded_part(first).map(|(name, part)| (flag, Some(name), part)),
+        }
+    });
+    split.ok()
+}
+
 /// Decodes a part. Returns `None` if `wire_name` is not a version and codec of `T`.
 fn decode_part<T: RemoteMessage + Serialize + DeserializeOwned>(
     wire_name: &str,

@@ -165,6 +165,13 @@ fn write_content(shape: &Shape, bytes: &[u8], out: &mut Writer<'_>) -> Result<()
     }
 }
 
+/// Returns whether a `Result` is an `Err`, and the JSON of its part.
+pub(super) fn split_result(bytes: &[u8]) -> Option<(bool, &[u8])> {
+    let result: Result<&RawValue, &RawValue> = split(bytes).ok()?;
+    let (Ok(part) | Err(part)) = result;
+    Some((result.is_err(), part.get().as_bytes()))
+}
+
 /// Parses a container, and leaves its parts unparsed.
 fn split<'a, T: serde::Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, CodecFault> {
     serde_json::from_slice(bytes).map_err(CodecFault::decode)

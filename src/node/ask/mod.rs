@@ -31,7 +31,7 @@ use tokio::sync::Notify;
 use self::reserve::Reserve;
 use crate::codec::{CodecEntry, DecodeError, RemoteMessage};
 use crate::event::Reason;
-use crate::format::{Described, decode_message};
+use crate::format::{Described, Usage, decode_message, decode_success};
 #[cfg(any(feature = "admin", feature = "entities"))]
 use crate::node::ask::unanswered::UnresponsiveActor;
 use crate::node::ask::unanswered::{Unanswered, is_service};
@@ -85,6 +85,16 @@ impl<'a> EncodedReply<'a> {
             Some(described) => described.decode(self.payload),
             None => decode_message(self.codec, self.wire_name, self.payload),
         }
+    }
+
+    /// Decodes a reply for which [`decode`](Self::decode) has returned `error`, if the reply
+    /// differs from an `R` only in its refusal.
+    #[cold]
+    #[inline(never)]
+    fn decode_success<R: RemoteMessage>(&self, error: DecodeError) -> Result<R, DecodeError> {
+        let registry = self.described.map(|described| described.registry);
+        let format = self.described.map_or(self.wire_name, |it| it.description.format());
+        decode_success(error, Usage::Message, registry, format, self.payload)
     }
 
     /// Returns the payload in this node's layout, if the node has the type.

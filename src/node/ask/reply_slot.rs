@@ -59,7 +59,10 @@ impl<R> ReplySlot<R> {
 impl<R: RemoteMessage> Completion for ReplySlot<R> {
     fn complete(&self, answer: Answer<'_>) -> Option<Waker> {
         let result = match answer {
-            Answer::Reply(reply) => reply.decode().map_err(AskError::Reply),
+            Answer::Reply(reply) => match reply.decode() {
+                Ok(reply) => Ok(reply),
+                Err(error) => reply.decode_success(error).map_err(AskError::Reply),
+            },
             Answer::Failed(reason) => Err(AskError::Failed(reason)),
             Answer::ActorFailed(text) => Err(AskError::ActorFailed(text.to_owned())),
             Answer::TimedOut => Err(AskError::Timeout(self.timeout)),

@@ -362,7 +362,8 @@ impl KnownRegistry {
     }
 
     /// Returns the choice for a composite whose parts the peer does not all accept. A peer that
-    /// merely does not list a part may still have its type.
+    /// merely does not list a part may still have its type, and needs no refusal to read a success.
+    /// The choice is therefore the newest version with the most accepted parts.
     fn choose_for_unlisted_parts<M: RemoteMessage>(&self) -> Choice {
         let parts = encodings::<M>().next().map(|newest| newest.descriptor().part_descriptors());
         for part in parts.iter().flatten().rev() {
@@ -370,7 +371,12 @@ impl KnownRegistry {
                 return Choice::SchemaMismatch { manifest: M::MANIFEST, here, there };
             }
         }
-        Choice::Send(0)
+        let rejected_parts = |(_, encoding): &(u8, &Encoding<M>)| {
+            let parts = encoding.descriptor().part_descriptors();
+            parts.iter().filter(|part| self.check_descriptor(part).is_err()).count()
+        };
+        let best = (0..=u8::MAX).zip(encodings::<M>()).min_by_key(rejected_parts);
+        Choice::Send(best.map_or(0, |(form, _)| form))
     }
 
     /// Checks that the peer accepts an encoding, either by name or, for a composite, by accepting

@@ -114,6 +114,15 @@ impl Payload {
         format::decode(&core.registry, &self.format, &self.bytes.0)
     }
 
+    /// Like [`decode`](Self::decode), for a reply, whose writer may have had another refusal.
+    pub(crate) fn decode_reply<R: RemoteMessage>(&self, core: &Core) -> Result<R, DecodeError> {
+        self.check_included()?;
+        let (registry, bytes) = (&core.registry, &self.bytes.0);
+        format::decode(registry, &self.format, bytes).or_else(|error| {
+            format::decode_success(error, Usage::Stored, Some(registry), &self.format, bytes)
+        })
+    }
+
     /// Shortens a format that would take too much of a message of `max_message` bytes.
     pub(crate) fn fit_format(&mut self, max_message: usize) {
         if let Cow::Owned(fitted) = format::fit(&self.format, max_message) {

@@ -6,6 +6,7 @@ use std::any::TypeId;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::success::{DecodeSuccess, decode_linked};
 use crate::codec::framed::{Reader, Writer};
 #[cfg(feature = "json")]
 use crate::codec::json;
@@ -13,6 +14,9 @@ use crate::codec::{Codec, CodecFault, RemoteMessage};
 
 /// The structure of a composite, for the codecs that treat each part separately.
 pub(super) trait Container: Sized {
+    /// Decodes a `Result` from a reply that has the type of its `Ok` variant.
+    const FROM_SUCCESS: Option<DecodeSuccess<Self>> = None;
+
     fn write_framed(&self, versions: [usize; 2], out: &mut Writer<'_>) -> Result<(), CodecFault>;
 
     fn read_framed(input: &mut Reader<'_>) -> Result<Self, CodecFault>;
@@ -34,6 +38,9 @@ pub(super) enum Codecs {
 }
 
 impl<T: Part, E: Part> Container for Result<T, E> {
+    const FROM_SUCCESS: Option<DecodeSuccess<Self>> =
+        Some(|wire_name, bytes| decode_linked(wire_name, bytes).map(Ok));
+
     fn write_framed(&self, versions: [usize; 2], out: &mut Writer<'_>) -> Result<(), CodecFault> {
         out.flag(self.is_err());
         match self {

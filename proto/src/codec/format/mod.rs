@@ -31,6 +31,7 @@ pub use self::descriptor::{Descriptor, Evolution, stored_format};
 pub(super) use self::forecast::{Refusal, TypeOutline};
 pub(super) use self::plan::UNTRACEABLE;
 pub use self::plan::{LocalTypes, Usage};
+pub(super) use self::words::words_about;
 pub use self::words::{
     Written, add_layout_texts, fit_format, for_earlier, layout_texts, parse, remove_layout_texts,
     with_exact, without_exact, without_layouts,

@@ -46,6 +46,18 @@ pub fn parse(format: &str) -> impl Iterator<Item = Written<'_>> {
     })
 }
 
+/// Returns the wire names that `is_wanted` selects, each followed by its other words.
+pub(in crate::codec) fn words_about(format: &str, is_wanted: impl Fn(&str) -> bool) -> Vec<&str> {
+    let mut is_selected = false;
+    let select = |word: &&str| {
+        if is_wire_name(word) {
+            is_selected = is_wanted(word);
+        }
+        is_selected
+    };
+    format.split(' ').filter(select).collect()
+}
+
 /// Returns the hash and the text of each layout that a format spells out, including basic layouts.
 pub fn layout_texts(format: &str) -> impl Iterator<Item = (u64, &str)> {
     format.split(' ').filter_map(parse_layout).filter_map(|(hash, text)| Some((hash, text?)))

@@ -52,7 +52,7 @@ impl Context {
         let outcome = self.staged_outcome().ok_or(EffectError::NoOutcome)?;
         crate::format::check_storable::<R>()?;
         match outcome {
-            Ok(reply) => reply.decode(self.core()).map(Ok).map_err(EffectError::Decode),
+            Ok(reply) => reply.decode_reply(self.core()).map(Ok).map_err(EffectError::Decode),
             Err(gave_up) => Ok(Err(gave_up.clone())),
         }
     }
