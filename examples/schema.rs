@@ -5,10 +5,10 @@
 //! cargo run --example schema -- check examples/schema.txt
 //! ```
 //!
-//! `print` lists the message types that the program accepts, and `--layouts` adds their fields;
-//! commit the output. `check` compares the current build with the committed list and prints each
-//! change. The exit code is 1 if the two builds would refuse each other's messages, and 2 if the
-//! comparison fails.
+//! `print` lists the message types that the program accepts and the rows of its protocols, and
+//! `--layouts` adds the fields of the types; commit the output. `check` compares the current build
+//! with the committed list and prints each change. The exit code is 1 if the two builds would
+//! refuse each other's messages, and 2 if the comparison fails.
 //!
 //! For your own messages, copy this program and add `use your_messages as _;`, or write a test with
 //! `SchemaTable`.
@@ -51,6 +51,12 @@ tellwire::remote_messages! {
     "shop.v1.Checkout" => Checkout,
 }
 
+tellwire::protocol! {
+    Cart, trait CartActor {
+        checkout: Checkout => u64,
+    }
+}
+
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
@@ -69,7 +75,7 @@ fn main() -> ExitCode {
 fn linked() -> Result<SchemaTable, Box<dyn Error>> {
     let registry = CodecRegistry::linked()?;
     registry.require(SHOP)?;
-    Ok(SchemaTable::of(&registry))
+    Ok(SchemaTable::of(&registry).protocol("cart", Cart))
 }
 
 fn print(table: &str) -> ExitCode {

@@ -28,10 +28,19 @@
 //! To also learn which fields and variants of a bincode type the two builds would refuse, commit
 //! the text of [`SchemaTable::with_layouts`].
 //!
+//! To also check the rows of a protocol, add it with [`SchemaTable::protocol`]. Each row is a line
+//! with the name of the protocol, the message, the reply and the refusal:
+//!
+//! ```text
+//! protocol stock stock.v1.Take => tellwire.v1.u32 | stock.v1.SoldOut
+//! protocol stock stock.v1.History => stream stock.v1.Sale
+//! ```
+//!
 //! This module depends only on the registry and reads no files, so the caller decides where to
 //! store the table.
 
 mod change;
+mod rows;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -40,7 +49,8 @@ use std::str::FromStr;
 use litemap::LiteMap;
 use thiserror::Error;
 
-pub use self::change::{Build, Change, Scope};
+pub use self::change::{Build, Change, RowChange, Scope};
+pub use self::rows::{Outlined, Rows};
 use super::accepted::parse_schema;
 use super::format::{Refusal, TypeOutline};
 use super::grammar::{is_codec_name, is_manifest};
@@ -50,6 +60,7 @@ use super::{CodecRegistry, shorten};
 #[derive(Debug, Clone, Default)]
 pub struct SchemaTable {
     rows: LiteMap<String, ManifestRow>,
+    protocols: BTreeMap<String, Rows>,
     /// The manifests that may change in place. The text form lacks them, so they are not compared.
     evolving: BTreeSet<String>,
     /// The bincode types by manifest. Only `with_layouts` prints them, so they are not compared.
@@ -58,7 +69,7 @@ pub struct SchemaTable {
 
 impl PartialEq for SchemaTable {
     fn eq(&self, other: &Self) -> bool {
-        self.rows == other.rows
+        self.rows == other.rows && self.protocols == other.protocols
     }
 }
 
@@ -74,7 +85,10 @@ struct ManifestRow {
 
 /// An error parsing a line of a schema table.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("line {line} is not `manifest codec,… hash` with a hash of 16 digits or `-`: `{text}`")]
+#[error(
+    "line {line} is not `manifest codec,… hash` with a hash of 16 digits or `-`, or the row of a \
+     protocol: `{text}`"
+)]
 pub struct TableError {
     /// The line number, starting at 1.
     pub line: usize,
@@ -105,7 +119,21 @@ impl SchemaTable {
             let row = rows.entry(entry.manifest().to_owned()).or_insert_with(new);
             row.codecs.push(entry.codec().to_owned());
         }
-        Self { rows, evolving, outlines }
+        Self { rows, protocols: BTreeMap::new(), evolving, outlines }
+    }
+
+    /// Adds the rows of a protocol, so that [`changes_to`](Self::changes_to) reports their changes.
+    ///
+    /// `name` identifies the protocol in the table, so renaming its Rust type changes nothing.
+    /// Whitespace in the name becomes `-`.
+    #[must_use]
+    pub fn protocol<P: Outlined>(mut self, name: &str, _protocol: P) -> Self {
+        let mut rows = Rows::default();
+        P::outline(&mut rows);
+        if rows != Rows::default() {
+            self.protocols.insert(name.replace(char::is_whitespace, "-"), rows);
+        }
+        self
     }
 
     /// Returns the text of the table, followed by a comment line with the layout of each bincode
@@ -151,6 +179,11 @@ impl SchemaTable {
         changes.extend(refusals);
         let added = later.rows.keys().filter(|manifest| !self.rows.contains_key(*manifest));
         changes.extend(added.map(|manifest| Change::Added { manifest: manifest.clone() }));
+        let none = Rows::default();
+        for name in BTreeSet::from_iter(self.protocols.keys().chain(later.protocols.keys())) {
+            let [before, after] = [self, later].map(|it| it.protocols.get(name).unwrap_or(&none));
+            changes.extend(before.changes_to(after, name));
+        }
         changes.sort_by(|a, b| a.manifest().cmp(b.manifest()));
         changes
     }
@@ -246,6 +279,11 @@ impl fmt::Display for SchemaTable {
                 None => writeln!(f, "-")?,
             }
         }
+        for (name, rows) in &self.protocols {
+            for row in rows.iter() {
+                writeln!(f, "{PROTOCOL_LINE}{name} {row}")?;
+            }
+        }
         Ok(())
     }
 }
@@ -255,18 +293,25 @@ impl FromStr for SchemaTable {
 
     fn from_str(text: &str) -> Result<Self, TableError> {
         let mut rows = LiteMap::new_vec();
+        let mut protocols = BTreeMap::<String, Rows>::new();
         let mut outlines = BTreeMap::new();
         for (number, line) in (1..).zip(text.lines()) {
             outlines.extend(parse_layout_line(line));
             if line.trim().is_empty() || line.starts_with('#') {
                 continue;
             }
-            let row = ManifestRow::parse(line).filter(|(manifest, _)| !rows.contains_key(manifest));
             let error = || TableError { line: number, text: shorten(line) };
+            if let Some(rest) = line.strip_prefix(PROTOCOL_LINE) {
+                let (name, row) = rest.split_once(' ').ok_or_else(error)?;
+                let words: Vec<_> = row.split_whitespace().collect();
+                protocols.entry(name.to_owned()).or_default().parse(&words).ok_or_else(error)?;
+                continue;
+            }
+            let row = ManifestRow::parse(line).filter(|(manifest, _)| !rows.contains_key(manifest));
             let (manifest, row) = row.ok_or_else(error)?;
             rows.insert(manifest, row);
         }
-        Ok(Self { rows, evolving: BTreeSet::new(), outlines })
+        Ok(Self { rows, protocols, evolving: BTreeSet::new(), outlines })
     }
 }
 
@@ -277,6 +322,7 @@ fn parse_layout_line(line: &str) -> Option<(String, TypeOutline)> {
 }
 
 const LAYOUT_LINE: &str = "# layout ";
+const PROTOCOL_LINE: &str = "protocol ";
 
 #[cfg(test)]
 mod tests {

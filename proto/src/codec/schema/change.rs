@@ -78,6 +78,43 @@ pub enum Change {
         /// A description of the difference, for people.
         reason: String,
     },
+    /// A row of a [protocol](super::SchemaTable::protocol) has changed.
+    #[non_exhaustive]
+    Row {
+        /// The name of the protocol in the table.
+        protocol: String,
+        /// The manifest of the row's message.
+        manifest: String,
+        /// The change.
+        change: RowChange,
+    },
+}
+
+/// A change to the row of a protocol.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RowChange {
+    /// The row was added. This change is compatible, but actors of the earlier build refuse the
+    /// row's message.
+    Added,
+    /// The row was removed, or has become local. Its message is refused if a peer still sends it.
+    Removed,
+    /// The reply has another type, or the row has become a stream or has ceased to be one. Asks
+    /// between the two builds fail after the handler has run.
+    Reply {
+        /// The committed reply.
+        before: String,
+        /// The current reply.
+        after: String,
+    },
+    /// The refusal was added, removed or replaced. This change is compatible: successes arrive, and
+    /// a caller gets an error for a refusal that it does not expect.
+    Refusal {
+        /// The manifest of the committed refusal.
+        before: Option<String>,
+        /// The manifest of the current refusal.
+        after: Option<String>,
+    },
 }
 
 /// One of the two builds that [`changes_to`](super::SchemaTable::changes_to) compares.
@@ -120,6 +157,9 @@ impl Change {
             | Self::CodecAdded { .. }
             | Self::Evolved { .. } => false,
             Self::Refused { scope, .. } => *scope == Scope::Always,
+            Self::Row { change, .. } => {
+                matches!(change, RowChange::Removed | RowChange::Reply { .. })
+            }
         }
     }
 
@@ -131,6 +171,7 @@ impl Change {
             | Self::Gone { manifest }
             | Self::Evolved { manifest }
             | Self::Refused { manifest, .. }
+            | Self::Row { manifest, .. }
             | Self::Schema { manifest, .. }
             | Self::SchemaAdded { manifest }
             | Self::FirstCodec { manifest, .. }
@@ -166,6 +207,25 @@ impl fmt::Display for Change {
             }
             Self::CodecAdded { codec, .. } => write!(f, "is accepted as {codec} too"),
             Self::CodecGone { codec, .. } => write!(f, "is no longer accepted as {codec}"),
+            Self::Row { protocol, change, .. } => {
+                write!(f, "in the protocol `{protocol}` {change}")
+            }
+        }
+    }
+}
+
+impl fmt::Display for RowChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Added => f.write_str("is a new row"),
+            Self::Removed => f.write_str("is no longer a row"),
+            Self::Reply { before, after } => {
+                write!(f, "is answered with `{after}`, no longer with `{before}`")
+            }
+            Self::Refusal { before, after } => {
+                let [before, after] = [before, after].map(|it| it.as_deref().unwrap_or("none"));
+                write!(f, "has changed its refusal from {before} to {after}")
+            }
         }
     }
 }
