@@ -8,7 +8,7 @@ use tellwire::Store;
 use tellwire::bindings::ReplyToExt;
 use tellwire::diagnostic::Code;
 use tellwire::group::RouteAskError;
-use tellwire::node::{AskError, Context, ReplyError, TellError};
+use tellwire::node::{AskError, Context, ReplyError, Streams, TellError};
 use tellwire::testkit::SimulatedDatabase;
 use tellwire::time::Schedule;
 use tokio::time::sleep;
@@ -18,9 +18,13 @@ use crate::deployments::{Deployment, simulated_cluster};
 use crate::fixtures::{Backend, WAIT, eventually, problem, single_node};
 use crate::recorder::{HOUR, Options, Signal, When, committed, remind, stage};
 use crate::script::Step::{Error, Note, Panic, Push};
-use crate::script::{ERROR, KEY, Rig, SECOND, Scripted, Step, Trace, script};
+use crate::script::{ERROR, KEY, Rig, SECOND, Script, Scripted, Step, Trace, script};
 
 type Attempts = Arc<Mutex<Vec<(u32, u128)>>>;
+
+impl Streams<Script> for Scripted {
+    type Item = u64;
+}
 
 /// Returns a step that records the attempt and the token of a stored message.
 fn record_attempts(rig: &Rig) -> (Step, Attempts) {
@@ -182,11 +186,11 @@ async fn stream_survives_a_slow_commit_and_ends_with_a_rollback() {
     });
     let entity = rig.node.entity_of::<Scripted>(KEY);
     let slow = script(&[open.clone(), Push(1), Step::Sleep(8 * SECOND)]);
-    let mut stream = entity.ask_stream::<u64>(&slow, WAIT).await.unwrap();
+    let mut stream = entity.ask_stream(&slow, WAIT).await.unwrap();
     opened.recv().await.unwrap().send(&7).await.unwrap();
     assert_eq!(stream.next().await.unwrap().unwrap(), 7);
 
-    entity.ask_stream::<u64>(&script(&[open, Error]), WAIT).await.unwrap_err();
+    entity.ask_stream(&script(&[open, Error]), WAIT).await.unwrap_err();
     opened.recv().await.unwrap().send(&7).await.unwrap_err();
 }
 

@@ -4,7 +4,8 @@ use std::panic::resume_unwind;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tellwire::entity::{AskOnceError, Collection, ProtocolRef, Span};
+use tellwire::codec::DecodeError;
+use tellwire::entity::{AskOnceError, Collection, Span, TypedEntityRef};
 use tellwire::prelude::*;
 
 use crate::deployments::simulated_cluster;
@@ -49,6 +50,14 @@ tellwire::protocol! {
     }
 }
 
+tellwire::protocol! {
+    /// The table of a build in which the other row has the refusal.
+    Changed, trait ChangedActor {
+        add: Add => u32 | SoldOut,
+        take: Take => u32,
+    }
+}
+
 impl StockActor for Shelf {
     async fn add(&mut self, Add(count): Add, _: &mut Context) -> Result<u32, BoxError> {
         self.count += count;
@@ -73,7 +82,10 @@ impl StockActor for Shelf {
     }
 
     async fn ordered(&mut self, Ordered(count): Ordered, cx: &mut Context) -> Result<(), BoxError> {
-        let arrived = if cx.outcome::<Result<u32, SoldOut>>()??.is_ok() { count } else { 1 };
+        let taken = cx.outcome::<Result<u32, SoldOut>>()??;
+        // A build without the refusal reads the same successes.
+        assert_eq!(cx.outcome::<u32>().ok().and_then(Result::ok).as_ref(), taken.as_ref().ok());
+        let arrived = if taken.is_ok() { count } else { 1 };
         let name = format!("delivery of {count}");
         Ok(cx.set_reminder(&name, Schedule::after(Duration::from_millis(1)), &Add(arrived))?)
     }
@@ -110,9 +122,9 @@ async fn errors_refusals_and_panics_roll_back_and_the_state_is_stored() {
 
         let node = host(&store).await;
         let tea = shelf(&node, "tea");
-        let stored = tea.untyped().read::<Shelf>(WAIT).await.unwrap();
+        let stored = tea.read::<Shelf>(WAIT).await.unwrap();
         assert_eq!(stored, Some(Shelf { count: 8, activations: 2 }));
-        let sales = tea.untyped().read_rows(SALES, Span::all(), WAIT).await.unwrap();
+        let sales = tea.read_rows(SALES, Span::all(), WAIT).await.unwrap();
         assert_eq!(Vec::from_iter(sales.entries.iter().map(|row| row.id)), [2]);
     }
 }
@@ -156,7 +168,7 @@ async fn entities_move_with_their_queues_and_without_the_changes_of_the_stop_hoo
         assert_eq!(shelf.ask(&Add(5), WAIT).await, Ok(5));
     }
     let leaving = Some(nodes[1].address());
-    assert!(shelves.iter().any(|shelf| shelf.untyped().location() == leaving));
+    assert!(shelves.iter().any(|shelf| shelf.location() == leaving));
     for shelf in shelves.iter().cycle().take(160) {
         shelf.tell(&Add(1)).unwrap();
     }
@@ -180,6 +192,78 @@ async fn turn_that_times_out_is_rolled_back_and_passivation_keeps_the_stored_sta
     assert_eq!(tea.ask(&Add(1), WAIT).await, Ok(3));
 }
 
+#[tokio::test]
+async fn factory_gets_the_key_and_the_typed_reference_reaches_the_state() {
+    let node = single_node().await;
+    let initial = |key: &str| Shelf { count: key.parse().unwrap(), activations: 0 };
+    let kind = node.serve_entities_with(Stock, "shelf", initial).shards(16);
+    kind.persist_in(&Store::in_memory()).readable().start().unwrap();
+    let [five, nine] = ["5", "9"].map(|key| shelf(&node, key));
+    assert_eq!((five.kind(), five.key()), ("shelf", "5"));
+    assert_eq!(five.ask(&Add(1), WAIT).await, Ok(6));
+    assert_eq!(nine.ask(&Add(1), WAIT).await, Ok(10));
+
+    let mut states = five.observe::<Shelf>(WAIT).await.unwrap();
+    five.update(WAIT, |shelf: &mut Shelf| shelf.count = 70).await.unwrap();
+    states.until(|shelf| shelf.count == 70).await.unwrap();
+    five.purge(WAIT).await.unwrap();
+    assert_eq!(five.read::<Shelf>(WAIT).await.unwrap(), None);
+    assert_eq!(five.ask(&Add(0), WAIT).await, Ok(5));
+}
+
+#[tokio::test]
+async fn stored_replies_are_read_with_and_without_the_refusal() {
+    for backend in Backend::all() {
+        let node = host(&backend.open().await).await;
+        let tea = shelf(&node, "tea");
+        let changed = node.entity("shelf", "tea").typed::<Changed>();
+        assert_eq!(tea.ask_once("add", &Add(9), WAIT).await, Ok(9));
+        assert_eq!(changed.ask_once("add", &Add(9), WAIT).await, Ok(Ok(9)));
+        assert_eq!(changed.ask_once("take", &Take(2), WAIT).await, Ok(7));
+        assert_eq!(tea.ask_once("take", &Take(2), WAIT).await, Ok(Ok(7)));
+        assert_eq!(changed.ask(&Take(2), WAIT).await, Ok(5));
+
+        let manifest = "protocols.v1.SoldOut".to_owned();
+        let unknown = AskOnceError::Reply(DecodeError::UnknownRefusal { manifest });
+        assert_eq!(changed.ask_once("many", &Take(6), WAIT).await, Err(unknown));
+        assert_eq!(tea.ask_once("many", &Take(6), WAIT).await, Ok(Err(SoldOut)));
+    }
+}
+
+/// A `Result` of JSON parts is stored as plain JSON, which names neither part.
+#[tokio::test]
+async fn stored_json_reply_names_a_refusal_that_the_caller_lacks() {
+    #[derive(Debug, Serialize, Deserialize, thiserror::Error)]
+    #[error("closed")]
+    struct Closed;
+
+    impl RemoteMessage for Closed {
+        const MANIFEST: &'static str = "protocols.v1.Closed";
+        type Codec = tellwire_json::Json;
+    }
+
+    tellwire::protocol! { Door, trait DoorActor { enter: bool => u32 | Closed } }
+
+    impl DoorActor for Shelf {
+        async fn enter(&mut self, is_open: bool, _: &mut Context) -> Result<u32, BoxError> {
+            if is_open { Ok(300) } else { Err(Closed.into()) }
+        }
+    }
+
+    for backend in Backend::all() {
+        let node = single_node().await;
+        let kind = node.serve_entities(Door, "door", Shelf::default()).shards(16);
+        kind.persist_in(&backend.open().await).start().unwrap();
+        let door = node.entity("door", "front");
+        let manifest = Closed::MANIFEST.to_owned();
+        let unknown = Err(AskOnceError::Reply(DecodeError::UnknownRefusal { manifest }));
+        for _ in 0..2 {
+            assert_eq!(door.ask_once("open", &true, WAIT).await, Ok(300_u32));
+            assert_eq!(door.ask_once::<_, u32>("shut", &false, WAIT).await, unknown);
+        }
+    }
+}
+
 async fn host(store: &Store) -> Node {
     let node = single_node().await;
     let kind = node.serve_entities(Stock, "shelf", Shelf::default()).shards(16).persist_in(store);
@@ -187,6 +271,6 @@ async fn host(store: &Store) -> Node {
     node
 }
 
-fn shelf(node: &Node, key: &str) -> ProtocolRef<Stock> {
+fn shelf(node: &Node, key: &str) -> TypedEntityRef<Stock> {
     node.entity("shelf", key).typed()
 }

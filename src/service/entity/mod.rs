@@ -62,10 +62,10 @@ pub(crate) use self::api::encoded;
 pub use self::api::entities::Entities;
 pub use self::api::observe::StateStream;
 pub use self::api::reads::{Found, Page};
-pub use self::api::served::ProtocolRef;
 pub use self::api::task_id::TaskId;
 pub use self::api::tasks::Task;
-pub use self::api::typed::{PersistentEntity, TypedEntityRef};
+pub use self::api::typed::PersistentEntity;
+pub use self::api::typed_ref::TypedEntityRef;
 pub use self::api::verify::{
     StoredRole, TypeCount, VerifyBuilder, VerifyError, VerifyFailure, VerifyFault, VerifyReport,
 };

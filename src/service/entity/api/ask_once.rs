@@ -5,14 +5,14 @@ use std::time::Duration;
 use sha2::{Digest, Sha256};
 use tokio::time::sleep_until;
 
-use super::typed::{PersistentEntity, TypedEntityRef};
+use super::typed_ref::TypedEntityRef;
 use crate::backoff::Backoff;
 use crate::codec::encode_checked;
 use crate::codec::{CodecError, DecodeError, RemoteMessage};
 use crate::event::OneLine;
-use crate::node::AskError;
 use crate::node::clock::{deadline_after, now};
 use crate::node::core::Core;
+use crate::node::{AskError, Handles};
 use crate::service::entity::error::may_have_run;
 use crate::service::entity::pdu::{
     Answer, AskOnce, Fingerprint, FingerprintedAsk, IdempotentAsk, MAX_ID_BYTES, Payload,
@@ -97,7 +97,7 @@ impl EntityRef {
         wait: Duration,
     ) -> Result<R, AskOnceError> {
         let reply = self.ask_until_answered(&wrap::<M, R>(self.core(), id, message)?, wait).await?;
-        reply.decode(self.core()).map_err(AskOnceError::Reply)
+        reply.decode_reply(self.core()).map_err(AskOnceError::Reply)
     }
 
     /// Like [`ask_once`](Self::ask_once), but detects an `id` that is reused for another request.
@@ -124,7 +124,7 @@ impl EntityRef {
     ) -> Result<R, AskOnceError> {
         let ask = with_fingerprint(wrap::<M, R>(self.core(), id, message)?, fingerprint);
         let reply = self.ask_until_answered(&ask, wait).await?;
-        reply.decode(self.core()).map_err(AskOnceError::Reply)
+        reply.decode_reply(self.core()).map_err(AskOnceError::Reply)
     }
 
     pub(super) async fn ask_until_answered(
@@ -163,7 +163,7 @@ impl EntityRef {
     }
 }
 
-impl<E: PersistentEntity> TypedEntityRef<E> {
+impl<E> TypedEntityRef<E> {
     /// Asks the entity with an idempotency key, like [`EntityRef::ask_once`].
     ///
     /// # Cancel safety
@@ -173,12 +173,15 @@ impl<E: PersistentEntity> TypedEntityRef<E> {
     /// # Errors
     ///
     /// Returns the same errors as [`EntityRef::ask_once`].
-    pub async fn ask_once(
+    pub async fn ask_once<M: RemoteMessage>(
         &self,
         id: &str,
-        message: &E::Message,
+        message: &M,
         wait: Duration,
-    ) -> Result<E::Reply, AskOnceError> {
+    ) -> Result<E::Reply, AskOnceError>
+    where
+        E: Handles<M>,
+    {
         self.untyped().ask_once(id, message, wait).await
     }
 
@@ -192,13 +195,16 @@ impl<E: PersistentEntity> TypedEntityRef<E> {
     /// # Errors
     ///
     /// Returns the same errors as [`EntityRef::ask_once_with_fingerprint`].
-    pub async fn ask_once_with_fingerprint(
+    pub async fn ask_once_with_fingerprint<M: RemoteMessage>(
         &self,
         id: &str,
         fingerprint: &[u8],
-        message: &E::Message,
+        message: &M,
         wait: Duration,
-    ) -> Result<E::Reply, AskOnceError> {
+    ) -> Result<E::Reply, AskOnceError>
+    where
+        E: Handles<M>,
+    {
         self.untyped().ask_once_with_fingerprint(id, fingerprint, message, wait).await
     }
 }

@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 use tokio::time::timeout_at;
 
 use super::entities::Entities;
-use super::typed::{PersistentEntity, TypedEntityRef};
+use super::typed_ref::TypedEntityRef;
 use crate::codec::RemoteMessage;
 use crate::codec::format::without_exact;
 use crate::format::{self, KeptFields};
-use crate::node::AskError;
 use crate::node::clock::{deadline_after, now};
 use crate::node::core::Core;
+use crate::node::{AskError, HasState};
 use crate::service::entity::error::ReadError;
 use crate::service::entity::host::edits::EditError;
 use crate::service::entity::host::service::{KindRegistry, entity_ref};
@@ -195,17 +195,20 @@ impl EntityRef {
     }
 }
 
-impl<E: PersistentEntity> TypedEntityRef<E> {
+impl<E> TypedEntityRef<E> {
     /// Changes the stored state, like [`EntityRef::update`].
     ///
     /// # Errors
     ///
     /// Returns the same errors as [`EntityRef::update`].
-    pub async fn update(
+    pub async fn update<S: RemoteMessage>(
         &self,
         wait: Duration,
-        change: impl FnMut(&mut E::State),
-    ) -> Result<(), EditError> {
+        change: impl FnMut(&mut S),
+    ) -> Result<(), EditError>
+    where
+        E: HasState<S>,
+    {
         self.untyped().update(wait, change).await
     }
 

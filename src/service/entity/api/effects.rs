@@ -3,11 +3,11 @@
 use std::any::TypeId;
 use std::sync::Arc;
 
-use super::typed::{PersistentEntity, TypedEntityRef};
+use super::typed_ref::TypedEntityRef;
 use crate::codec::RemoteMessage;
 use crate::node::actor::effect_error::{check_name, encode_payload};
 use crate::node::diagnostics::check_round_trip;
-use crate::node::{Context, EffectError};
+use crate::node::{Context, EffectError, Handles};
 use crate::path::ActorPath;
 use crate::service::entity::host::hints;
 use crate::service::entity::ids::check_key;
@@ -36,7 +36,7 @@ impl<M> PostTarget<M> for EntityRef {
     }
 }
 
-impl<E: PersistentEntity> PostTarget<E::Message> for TypedEntityRef<E> {
+impl<E: Handles<M>, M: RemoteMessage> PostTarget<M> for TypedEntityRef<E> {
     fn entity_ref(&self) -> &EntityRef {
         self.untyped()
     }

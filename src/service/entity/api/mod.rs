@@ -22,4 +22,5 @@ pub(super) mod tasks;
 #[cfg(doctest)]
 pub(super) mod type_checks;
 pub(super) mod typed;
+pub(super) mod typed_ref;
 pub(super) mod verify;

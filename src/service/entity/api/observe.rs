@@ -9,8 +9,9 @@ use std::time::Duration;
 use futures_core::Stream;
 
 use super::reads::Decode;
-use super::typed::{PersistentEntity, TypedEntityRef};
+use super::typed_ref::TypedEntityRef;
 use crate::codec::RemoteMessage;
+use crate::node::HasState;
 use crate::node::core::Core;
 use crate::service::entity::error::ReadError;
 use crate::service::entity::pdu::states::Versioned;
@@ -78,13 +79,19 @@ impl EntityRef {
     }
 }
 
-impl<E: PersistentEntity> TypedEntityRef<E> {
+impl<E> TypedEntityRef<E> {
     /// Returns a stream of the committed states, like [`EntityRef::observe`].
     ///
     /// # Errors
     ///
     /// Returns the same errors as [`EntityRef::observe`].
-    pub async fn observe(&self, wait: Duration) -> Result<StateStream<E::State>, ReadError> {
+    pub async fn observe<S: RemoteMessage>(
+        &self,
+        wait: Duration,
+    ) -> Result<StateStream<S>, ReadError>
+    where
+        E: HasState<S>,
+    {
         self.untyped().observe(wait).await
     }
 }

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use super::typed::{PersistentEntity, TypedEntityRef};
+use super::typed::PersistentEntity;
+use super::typed_ref::TypedEntityRef;
 use crate::codec::{DecodeError, RemoteMessage};
 use crate::node::core::Core;
-use crate::node::{Encoded, Node};
+use crate::node::{Encoded, HasState, Node};
 use crate::service::entity::error::ReadError;
 use crate::service::entity::pdu::query::{Cursor, Query};
 use crate::service::entity::pdu::states::Row;
@@ -133,13 +134,16 @@ impl EntityRef {
     }
 }
 
-impl<E: PersistentEntity> TypedEntityRef<E> {
+impl<E> TypedEntityRef<E> {
     /// Returns the committed state, like [`EntityRef::read`].
     ///
     /// # Errors
     ///
     /// Returns the same errors as [`EntityRef::read`].
-    pub async fn read(&self, wait: Duration) -> Result<Option<E::State>, ReadError> {
+    pub async fn read<S: RemoteMessage>(&self, wait: Duration) -> Result<Option<S>, ReadError>
+    where
+        E: HasState<S>,
+    {
         self.untyped().read(wait).await
     }
 }

@@ -1,27 +1,15 @@
-//! Entities that implement a [`protocol!`](crate::protocol), and typed references to them.
+//! Entities that implement a [`protocol!`](crate::protocol).
 
 use std::marker::PhantomData;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::ask_once::AskOnceError;
 use super::builder::EntitiesBuilder;
-use super::effects::PostTarget;
 use crate::codec::RemoteMessage;
-use crate::node::{Accepts, Actor, Call, Context, Handles, Node, Protocol, Responder, ServedBy};
-use crate::service::entity::routing::reference::EntityRef;
+use crate::node::{
+    Accepts, Actor, Call, Context, EntityProtocol, Node, Protocol, Responder, ServedBy,
+};
 use crate::service::entity::runtime::factory::{EntityFactory, Hooks, StateCodec};
-use crate::service::routing::{RouteAskError, RouteError};
-
-/// An [`EntityRef`] that can send only the messages of the protocol `P`.
-///
-/// [`EntityRef::typed`] creates the reference. The check happens only at compile time: nothing
-/// verifies that the kind serves `P`.
-pub struct ProtocolRef<P> {
-    untyped: EntityRef,
-    protocol: PhantomData<fn(P)>,
-}
 
 /// The actor that passes the messages of `P` to the state of an entity.
 struct Hosted<P, S> {
@@ -38,6 +26,8 @@ impl Node {
     /// Handlers get their dependencies from [`Context::service`]. Turns follow the rules of a
     /// [`PersistentEntity`](crate::entity::PersistentEntity#turns): an error or a refusal rolls the
     /// state and the effects back. Reminders, posts and continuations may use any row's message.
+    ///
+    /// A protocol with `later` or `local` rows cannot serve a kind. Entities use tasks instead.
     ///
     /// # Examples
     ///
@@ -73,145 +63,52 @@ impl Node {
     /// }
     /// # Ok(()) }
     /// ```
-    pub fn serve_entities<P: ServedBy<S>, S: RemoteMessage + Clone>(
+    pub fn serve_entities<P: ServedBy<S> + EntityProtocol, S: RemoteMessage + Clone>(
         &self,
         _protocol: P,
         kind: &str,
         initial: S,
     ) -> EntitiesBuilder<Call<P>, impl Actor<Call<P>> + use<P, S>> {
-        let new = |state| Hosted::<P, S> { state, is_active: false, protocol: PhantomData };
         // The mutex avoids a `Sync` bound on the state.
         let initial = Mutex::new(initial);
+        self.protocol_kind::<P, S>(kind, move |_| initial.lock().clone())
+    }
+
+    /// Like [`serve_entities`](Self::serve_entities), but `initial` creates the first state of each
+    /// entity from its key.
+    ///
+    /// A state is first stored by the turn that changes it, so `initial` may run again for the same
+    /// key, on any host. It should return the same state each time.
+    pub fn serve_entities_with<P, S, F>(
+        &self,
+        _protocol: P,
+        kind: &str,
+        initial: F,
+    ) -> EntitiesBuilder<Call<P>, impl Actor<Call<P>> + use<P, S, F>>
+    where
+        P: ServedBy<S> + EntityProtocol,
+        S: RemoteMessage + Clone,
+        F: Fn(&str) -> S + Send + Sync + 'static,
+    {
+        self.protocol_kind::<P, S>(kind, initial)
+    }
+
+    fn protocol_kind<P: ServedBy<S>, S: RemoteMessage + Clone>(
+        &self,
+        kind: &str,
+        initial: impl Fn(&str) -> S + Send + Sync + 'static,
+    ) -> EntitiesBuilder<Call<P>, Hosted<P, S>> {
+        let new = |state| Hosted::<P, S> { state, is_active: false, protocol: PhantomData };
         let factory = EntityFactory {
             codec: Some(StateCodec::cloning(new, |actor| &actor.state, |actor| &mut actor.state)),
             hooks: Hooks::PerActivation {
                 is_active: |actor| actor.get::<Hosted<P, S>>().is_active,
                 deactivate: |actor| actor.get_mut::<Hosted<P, S>>().is_active = false,
             },
-            ..EntityFactory::new::<Call<P>, _>(move |_| new(initial.lock().clone()))
+            ..EntityFactory::new::<Call<P>, _>(move |entity| new(initial(&entity.key)))
         };
         let builder = EntitiesBuilder::<_, Hosted<P, S>>::with_defaults(self, kind, factory);
         P::accept(builder).group_commit()
-    }
-}
-
-impl EntityRef {
-    /// Returns a reference that can send only the messages of the protocol `P`.
-    #[must_use]
-    pub fn typed<P>(self) -> ProtocolRef<P> {
-        ProtocolRef { untyped: self, protocol: PhantomData }
-    }
-}
-
-impl<P> ProtocolRef<P> {
-    /// Returns the underlying reference, which can send any message, and can read the state.
-    #[must_use]
-    pub fn untyped(&self) -> &EntityRef {
-        &self.untyped
-    }
-
-    /// Sends a message without waiting.
-    ///
-    /// # Errors
-    ///
-    /// Returns the same errors as [`EntityRef::tell`].
-    pub fn tell<M: RemoteMessage>(&self, message: &M) -> Result<(), RouteError>
-    where
-        P: Handles<M>,
-    {
-        self.untyped.tell(message)
-    }
-
-    /// Sends a message, waiting until the kind has a host and the queue has capacity.
-    ///
-    /// # Cancel safety
-    ///
-    /// This method is cancel safe. If the future is dropped before it completes, nothing is sent.
-    ///
-    /// # Errors
-    ///
-    /// Returns the same errors as [`EntityRef::send`].
-    pub async fn send<M: RemoteMessage + Sync>(&self, message: &M) -> Result<(), RouteError>
-    where
-        P: Handles<M>,
-    {
-        self.untyped.send(message).await
-    }
-
-    /// Sends a message and waits for the reply, with the timeout `wait`.
-    ///
-    /// # Cancel safety
-    ///
-    /// This method is cancel safe, but the entity may still process the message.
-    ///
-    /// # Errors
-    ///
-    /// Returns the same errors as [`EntityRef::ask`].
-    pub async fn ask<M: RemoteMessage + Sync>(
-        &self,
-        message: &M,
-        wait: Duration,
-    ) -> Result<P::Reply, RouteAskError>
-    where
-        P: Handles<M>,
-    {
-        self.untyped.ask(message, wait).await
-    }
-
-    /// Asks the entity with an idempotency key, like [`EntityRef::ask_once`].
-    ///
-    /// # Cancel safety
-    ///
-    /// This method is cancel safe, but the entity may still process the message.
-    ///
-    /// # Errors
-    ///
-    /// Returns the same errors as [`EntityRef::ask_once`].
-    pub async fn ask_once<M: RemoteMessage>(
-        &self,
-        id: &str,
-        message: &M,
-        wait: Duration,
-    ) -> Result<P::Reply, AskOnceError>
-    where
-        P: Handles<M>,
-    {
-        self.untyped.ask_once(id, message, wait).await
-    }
-
-    /// Asks the entity with an idempotency key and a fingerprint, like
-    /// [`EntityRef::ask_once_with_fingerprint`].
-    ///
-    /// # Cancel safety
-    ///
-    /// This method is cancel safe, but the entity may still process the message.
-    ///
-    /// # Errors
-    ///
-    /// Returns the same errors as [`EntityRef::ask_once_with_fingerprint`].
-    pub async fn ask_once_with_fingerprint<M: RemoteMessage>(
-        &self,
-        id: &str,
-        fingerprint: &[u8],
-        message: &M,
-        wait: Duration,
-    ) -> Result<P::Reply, AskOnceError>
-    where
-        P: Handles<M>,
-    {
-        self.untyped.ask_once_with_fingerprint(id, fingerprint, message, wait).await
-    }
-}
-
-impl<P: Handles<M>, M: RemoteMessage> PostTarget<M> for ProtocolRef<P> {
-    fn entity_ref(&self) -> &EntityRef {
-        &self.untyped
-    }
-}
-
-impl<P> Clone for ProtocolRef<P> {
-    fn clone(&self) -> Self {
-        self.untyped.clone().typed()
     }
 }
 
@@ -246,5 +143,3 @@ impl<P: Protocol, A: Actor<Call<P>>> Accepts<P> for EntitiesBuilder<Call<P>, A> 
         self.accept_as(move |message| Call(row(message)))
     }
 }
-
-debug_by!(ProtocolRef<P>, |typed| kind: typed.untyped.kind(), key: typed.untyped.key());

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use super::typed::{PersistentEntity, TypedEntityRef};
+use super::typed_ref::TypedEntityRef;
 use crate::codec::RemoteMessage;
+use crate::node::Streams;
 use crate::service::entity::routing::reference::EntityRef;
 use crate::service::routing::RouteAskError;
 use crate::service::stream::ReplyStream;
@@ -30,19 +31,24 @@ impl EntityRef {
     }
 }
 
-impl<E: PersistentEntity> TypedEntityRef<E> {
+impl<E> TypedEntityRef<E> {
     /// Sends a message, and returns the stream with which the entity replies.
     ///
-    /// A handler that has opened a stream still returns a reply, which is discarded.
+    /// The message is that of a `stream` row. A `PersistentEntity` declares its items by
+    /// implementing [`Streams`]. Its handler opens the stream and still returns a reply, which is
+    /// discarded.
     ///
     /// # Errors
     ///
     /// Returns the same errors as [`EntityRef::ask_stream`].
-    pub async fn ask_stream<T: RemoteMessage>(
+    pub async fn ask_stream<M: RemoteMessage>(
         &self,
-        message: &E::Message,
+        message: &M,
         wait: Duration,
-    ) -> Result<ReplyStream<T>, RouteAskError> {
+    ) -> Result<ReplyStream<E::Item>, RouteAskError>
+    where
+        E: Streams<M>,
+    {
         self.untyped().ask_stream(message, wait).await
     }
 }

@@ -1,18 +1,14 @@
-//! Typed entities: the [`PersistentEntity`] trait, and references that are checked at compile time.
+//! Typed entities: the [`PersistentEntity`] trait.
 
 use std::fmt::Display;
 use std::future::Future;
-use std::marker::PhantomData;
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::builder::EntitiesBuilder;
-use crate::address::Address;
+use super::typed_ref::TypedEntityRef;
 use crate::codec::RemoteMessage;
-use crate::node::{Actor, Context, EntityId, Node};
-use crate::service::entity::routing::reference::EntityRef;
+use crate::node::{Actor, Context, EntityId, Handles, HasState, Node};
 use crate::service::entity::runtime::factory::{EntityFactory, Hooks, StateCodec};
-use crate::service::routing::{RouteAskError, RouteError};
 
 /// An entity with persistent state, dependencies and lifecycle hooks.
 ///
@@ -132,15 +128,6 @@ pub trait PersistentEntity: Send + 'static {
     }
 }
 
-/// An [`EntityRef`] to an entity of type `E`. Sending another type of message, or expecting another
-/// type of reply, is a compile error.
-///
-/// [`Node::entity_of`] and [`Context::entity_of`] create a typed reference.
-pub struct TypedEntityRef<E> {
-    untyped: EntityRef,
-    entity_type: PhantomData<fn(E)>,
-}
-
 /// The actor that runs a [`PersistentEntity`].
 struct Hosted<E: PersistentEntity> {
     state: E::State,
@@ -183,7 +170,7 @@ impl Node {
     /// A key must be 1 to 512 bytes long.
     #[must_use]
     pub fn entity_of<E: PersistentEntity>(&self, key: &str) -> TypedEntityRef<E> {
-        TypedEntityRef::new(self.entity(E::KIND, key))
+        self.entity(E::KIND, key).typed()
     }
 }
 
@@ -191,7 +178,7 @@ impl Context {
     /// Returns a typed reference to an entity, like [`Node::entity_of`].
     #[must_use]
     pub fn entity_of<E: PersistentEntity>(&self, key: &str) -> TypedEntityRef<E> {
-        TypedEntityRef::new(self.resolve_entity(E::KIND, key))
+        self.resolve_entity(E::KIND, key).typed()
     }
 }
 
@@ -233,81 +220,10 @@ impl<E: PersistentEntity> Actor<E::Message> for Hosted<E> {
     }
 }
 
-impl<E> TypedEntityRef<E> {
-    fn new(untyped: EntityRef) -> Self {
-        Self { untyped, entity_type: PhantomData }
-    }
-
-    /// Returns the underlying reference, which can send messages of any type.
-    #[must_use]
-    pub fn untyped(&self) -> &EntityRef {
-        &self.untyped
-    }
-
-    /// Returns the address of the node that owns the entity, like [`EntityRef::location`].
-    #[must_use]
-    pub fn location(&self) -> Option<Address> {
-        self.untyped.location()
-    }
-
-    /// Routes all messages through `host`, like [`EntityRef::via`].
-    #[must_use]
-    pub fn via(self, host: &Address) -> Self {
-        Self::new(self.untyped.via(host))
-    }
-
-    /// Retries asks whose outcome is unknown, like [`EntityRef::repeat_lost_asks`].
-    #[must_use]
-    pub fn repeat_lost_asks(self) -> Self {
-        Self::new(self.untyped.repeat_lost_asks())
-    }
+#[diagnostic::do_not_recommend]
+impl<E: PersistentEntity> Handles<E::Message> for E {
+    type Reply = E::Reply;
 }
 
-impl<E: PersistentEntity> TypedEntityRef<E> {
-    /// Sends a message without waiting.
-    ///
-    /// # Errors
-    ///
-    /// Returns the same errors as [`EntityRef::tell`].
-    pub fn tell(&self, message: &E::Message) -> Result<(), RouteError> {
-        self.untyped.tell(message)
-    }
-
-    /// Sends a message, waiting until the kind has a host and the queue has capacity.
-    ///
-    /// # Cancel safety
-    ///
-    /// This method is cancel safe. If the future is dropped before it completes, nothing is sent.
-    ///
-    /// # Errors
-    ///
-    /// Returns the same errors as [`EntityRef::send`].
-    pub async fn send(&self, message: &E::Message) -> Result<(), RouteError> {
-        self.untyped.send(message).await
-    }
-
-    /// Sends a message and waits for the reply, with the timeout `wait`.
-    ///
-    /// # Cancel safety
-    ///
-    /// This method is cancel safe, but the entity may still process the message.
-    ///
-    /// # Errors
-    ///
-    /// Returns the same errors as [`EntityRef::ask`].
-    pub async fn ask(
-        &self,
-        message: &E::Message,
-        wait: Duration,
-    ) -> Result<E::Reply, RouteAskError> {
-        self.untyped.ask(message, wait).await
-    }
-}
-
-impl<E> Clone for TypedEntityRef<E> {
-    fn clone(&self) -> Self {
-        Self::new(self.untyped.clone())
-    }
-}
-
-debug_by!(TypedEntityRef<E>, |typed| kind: typed.untyped.kind(), key: typed.untyped.key());
+#[diagnostic::do_not_recommend]
+impl<E: PersistentEntity> HasState<E::State> for E {}

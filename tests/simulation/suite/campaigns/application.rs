@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tellwire::entity::{EntityId, Limit, ProtocolRef, Task};
+use tellwire::entity::{EntityId, Limit, Task, TypedEntityRef};
 use tellwire::prelude::*;
 use tellwire::testkit::World;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -70,7 +70,7 @@ pub(super) fn start<R: Release>(node: &Node, _: &Store, world: &World) -> Result
     Ok(())
 }
 
-pub(super) fn campaign(node: &Node, key: &str) -> ProtocolRef<Campaign> {
+pub(super) fn campaign(node: &Node, key: &str) -> TypedEntityRef<Campaign> {
     node.entity(KIND, key).typed()
 }
 

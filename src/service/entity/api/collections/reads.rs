@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{Collection, RowPage};
 use crate::codec::RemoteMessage;
 use crate::service::entity::api::reads::Decode;
-use crate::service::entity::api::typed::{PersistentEntity, TypedEntityRef};
+use crate::service::entity::api::typed_ref::TypedEntityRef;
 use crate::service::entity::error::ReadError;
 use crate::service::entity::pdu::rows::{RowId, Span};
 use crate::service::entity::pdu::{Payload, wire_names};
@@ -51,7 +51,7 @@ impl EntityRef {
     }
 }
 
-impl<E: PersistentEntity> TypedEntityRef<E> {
+impl<E> TypedEntityRef<E> {
     /// Returns a page of committed rows, like [`EntityRef::read_rows`].
     ///
     /// # Errors
