@@ -195,3 +195,23 @@ fn watch_ends_within_a_second_of_the_downing() {
         });
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn watches_in_both_directions_end_when_downed_node_rejoins() {
+    let network = Network::builder(3).seeds([0]).start().await.unwrap();
+    let nodes = network.nodes();
+    for node in &nodes {
+        node.cluster().when_up().await.unwrap();
+        node.spawn("/user/idle", async |_: u32, _: &mut Context| {}).unwrap();
+    }
+    let watch = |from: usize, to: usize| {
+        nodes[from].resolve(nodes[to].path("/user/idle").unwrap()).unwrap().watch().into_future()
+    };
+    let (inward, outward, local) = (watch(0, 2), watch(2, 0), watch(2, 2));
+    sleep(Duration::from_secs(1)).await;
+    nodes[0].cluster().down(&nodes[2].address()).await.unwrap();
+    assert_eq!(timeout(WAIT, inward).await.unwrap().unwrap().cause, Cause::NodeDowned);
+    assert_eq!(timeout(WAIT, outward).await.unwrap().unwrap().cause, Cause::NodeDowned);
+    assert!(timeout(WAIT, local).await.is_err(), "a local watch continues");
+    assert!(timeout(WAIT, watch(2, 0)).await.is_err(), "a new watch continues");
+}

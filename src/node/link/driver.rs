@@ -433,7 +433,11 @@ impl Driver {
                 self.core.directory.services().notify_turnover(Turnover::PeerReplaced(&previous));
                 self.core.observers.event(NodeEvent::NewIncarnation { previous, current });
             }
-            Action::Renewed => self.reset_for_new_incarnation(Reason::LinkLost),
+            Action::Renewed => {
+                self.reset_for_new_incarnation(Reason::LinkLost);
+                let rejoining = Turnover::Rejoining(&self.peer.address);
+                self.core.directory.services().notify_turnover(rejoining);
+            }
             Action::GiveUp { reason, why: message } => self.give_up(reason, message),
             Action::Flush { link } => {
                 if let Some(handle) = self.links.get(&link) {

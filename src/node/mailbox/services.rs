@@ -12,7 +12,7 @@ use parking_lot::RwLock;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-use crate::address::UniqueAddress;
+use crate::address::{Address, UniqueAddress};
 use crate::codec::CodecEntry;
 use crate::node::mailbox::access::Peers;
 use crate::node::mailbox::directory::RegistrationState;
@@ -57,6 +57,8 @@ pub(crate) enum Turnover<'a> {
     Registered(&'a str),
     /// This incarnation of a peer has been replaced by another.
     PeerReplaced(&'a UniqueAddress),
+    /// This node is about to present a new incarnation to this peer.
+    Rejoining(&'a Address),
 }
 
 type OnTurnover = dyn Fn(Turnover<'_>) + Send + Sync;

@@ -81,7 +81,9 @@ pub enum Cause {
     Stopped,
     /// The actor's node shut down or left the cluster.
     NodeLeft,
-    /// The actor's node was downed by the cluster or quarantined by this node.
+    /// The actor's node was downed by the cluster or quarantined by this node, or this node is
+    /// rejoining its cluster as a new incarnation. In the last case, the actor is probably alive,
+    /// but its node regards this node's actors as terminated.
     NodeDowned,
     /// The actor's node restarted, or rejoined its cluster after being downed. After a rejoin, the
     /// node's actors are reachable again.

@@ -216,6 +216,16 @@ impl OutgoingWatches {
         }
     }
 
+    /// Ends the watches that this node's previous incarnation has sent to `node`. That node reports
+    /// this node's actors as terminated, and they could not react without a notice of their own.
+    pub(super) fn handle_rejoining(&mut self, node: &Address, steps: &mut Vec<Step>) {
+        for number in self.by_node.get(node).cloned().unwrap_or_default() {
+            if self.open.get(&number).is_some_and(|watch| watch.sent_on.is_some()) {
+                self.end(number, Cause::NodeDowned, steps);
+            }
+        }
+    }
+
     /// Records that an incarnation is gone, or soon will be. Its watches end only after the link
     /// has closed, so that messages in flight are delivered first.
     pub(super) fn mark_gone(&mut self, node: &UniqueAddress, cause: Cause) {

@@ -372,6 +372,11 @@ impl WatchService {
                     self.notify_watchers(&core, predecessor);
                 }
             }
+            Turnover::Rejoining(peer) => {
+                let mut steps = Vec::new();
+                self.tables.lock().outgoing.handle_rejoining(peer, &mut steps);
+                self.execute(&core, steps);
+            }
             Turnover::PeerReplaced(previous) => {
                 let mut steps = Vec::new();
                 self.tables.lock().outgoing.handle_replaced(previous, &mut steps);
