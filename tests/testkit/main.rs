@@ -24,6 +24,7 @@ mod invariants;
 mod journals;
 mod leases;
 mod leaving;
+mod lifetimes;
 mod members;
 mod members_files;
 mod merges;
