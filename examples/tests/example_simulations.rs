@@ -2,5 +2,7 @@
 
 #[path = "../auction/simulation.rs"]
 mod auctions;
+#[path = "../gateway/simulation.rs"]
+mod gateway;
 #[path = "../orders/simulation.rs"]
 mod orders;

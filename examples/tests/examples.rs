@@ -9,6 +9,9 @@
 
 #[path = "examples/first_programs.rs"]
 mod first_programs;
+#[cfg(feature = "testkit")]
+#[path = "examples/gateway.rs"]
+mod gateway;
 // These tests control processes with Unix signals.
 #[cfg(all(feature = "tutorial", feature = "testkit", feature = "store", unix))]
 #[path = "examples/orders.rs"]
@@ -171,18 +174,22 @@ fn schema_passes_additions_and_fails_for_each_incompatible_change() {
     let notes = [
         "note: `shop.v1.AddItem` is new",
         "note: `shop.v1.Checkout` is accepted as json too",
+        "note: `shop.v1.Checkout` in the protocol `cart` is a new row",
         "note: `shop.v2.AddItem` is new",
     ];
     assert_eq!(lines, notes);
 
     let other = "shop.v0.Gone json -\nshop.v1.AddItem json,bincode -\n\
-                 shop.v1.Checkout bincode,json -\nshop.v2.AddItem bincode,json 00000000000000ff\n";
+                 shop.v1.Checkout bincode,json -\nshop.v2.AddItem bincode,json 00000000000000ff\n\
+                 protocol cart shop.v1.Checkout => tellwire.v1.u32\n";
     let (code, lines) = check("other.txt", other);
     assert_eq!(code, Some(1), "{lines:?}");
     let incompatible = [
         "incompatible: `shop.v0.Gone` was removed",
         "incompatible: `shop.v1.AddItem` is sent as bincode, no longer as json",
         "incompatible: `shop.v1.AddItem` is no longer accepted as json",
+        "incompatible: `shop.v1.Checkout` in the protocol `cart` is answered with \
+         `tellwire.v1.u64`, no longer with `tellwire.v1.u32`",
         "incompatible: `shop.v2.AddItem` has changed its schema from 00000000000000ff to \
          5f2e0b19c4d78a36",
     ];
@@ -337,6 +344,10 @@ struct ExampleOutput {
 
 impl Example {
     fn start(name: &str, arguments: &[&str]) -> Self {
+        Self::start_with(name, arguments, &[])
+    }
+
+    fn start_with(name: &str, arguments: &[&str], variables: &[(&str, &str)]) -> Self {
         let program = program(name);
         assert!(
             program.is_file(),
@@ -344,7 +355,7 @@ impl Example {
             program.display()
         );
         let mut command = Command::new(program);
-        command.args(arguments).stdin(Stdio::piped());
+        command.args(arguments).envs(variables.iter().copied()).stdin(Stdio::piped());
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let stdout = Lines::new(child.stdout.take().unwrap());
         let stderr = Lines::new(child.stderr.take().unwrap());
