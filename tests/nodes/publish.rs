@@ -202,8 +202,10 @@ async fn client_without_a_member_learns_why() {
     let publish = |_| web.group("room").publish(&"x".repeat(100_000));
     let queued = (0..100).map(publish).take_while(Result::is_ok).count();
     assert_eq!(publish(0), Err(PublishError::Full));
+    // The copies for actors that exceed the outbox's limit are dead letters already.
+    let overflowed = web.stats().dead_letters_for(Reason::OutboxFull);
     assert_eq!(
-        web.shutdown(4 * SECOND).await.unflushed,
+        overflowed + web.shutdown(4 * SECOND).await.unflushed,
         2 * queued as u64,
         "subscribers and actors"
     );
