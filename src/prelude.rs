@@ -70,6 +70,7 @@ pub use crate::service::group::RouteAskError;
 #[cfg(feature = "store")]
 pub use crate::service::journal::Journal;
 pub use crate::service::stream::StreamSender;
+pub use crate::service::watch::Cause;
 #[cfg(feature = "store")]
 pub use crate::store::Store;
 pub use crate::time::Schedule;
