@@ -85,21 +85,93 @@ async fn panic_loses_one_tell_and_changes_neither_groups_nor_watches() {
 
 /// Guarantee: restart-limit.
 #[tokio::test(start_paused = true)]
-async fn consecutive_failures_are_delayed_until_a_message_is_handled() {
+async fn failures_in_messages_of_others_are_not_delayed() {
     let (ada, _) = pair().await;
     restarting(&ada, &clumsy(0).0).spawn().unwrap();
     let actor = ada.resolve(PATH).unwrap();
-    for (panics, milliseconds) in [(1, 0), (4, 70), (1, 0), (10, 3_270)] {
-        let start = Instant::now();
-        for _ in 0..panics {
-            let failed = actor.ask::<_, u64>(&PANIC, LONG).await;
-            assert_eq!(failed, Err(AskError::Failed(Reason::Panicked)));
-        }
-        assert_eq!(actor.ask(&0_u64, LONG).await, Ok(1_u64));
-        assert!(start.elapsed().as_millis().abs_diff(milliseconds) <= panics, "{panics} panics");
+    let start = Instant::now();
+    for _ in 0..100 {
+        actor.tell(&PANIC).unwrap();
     }
+    assert_eq!(actor.ask(&0_u64, LONG).await, Ok(1_u64));
+    assert!(start.elapsed() < Duration::from_millis(10));
     let problems = ada.cluster().explain().await.unwrap().diagnostics();
     assert!(problems.iter().any(|problem| problem.code == Code::ActorRestarting));
+}
+
+/// Guarantee: restart-limit.
+#[tokio::test(start_paused = true)]
+async fn failures_in_own_messages_are_delayed_although_others_succeed() {
+    /// Sends itself a good and a bad message at each start.
+    struct Looping(Arc<AtomicU32>, fn(&mut Context, u64));
+
+    impl Actor<u64> for Looping {
+        async fn on_start(&mut self, cx: &mut Context) {
+            assert!(self.0.fetch_add(1, Ordering::Relaxed) < 100);
+            (self.1)(cx, 0);
+        }
+
+        async fn receive(&mut self, number: u64, cx: &mut Context) {
+            if number == PANIC {
+                resume_unwind(Box::new("planned"));
+            }
+            (self.1)(cx, PANIC);
+        }
+    }
+
+    let senders: [fn(&mut Context, u64); 2] = [
+        |cx, number| cx.start_timer("own", Schedule::after(Duration::ZERO), &number).unwrap(),
+        |cx, number| cx.tell(&cx.resolve(PATH).unwrap(), &number).unwrap(),
+    ];
+    for send in senders {
+        let (ada, _) = pair().await;
+        let starts = Arc::new(AtomicU32::new(0));
+        let counter = Arc::clone(&starts);
+        let builder = ada.restarting(PATH, move || Looping(Arc::clone(&counter), send));
+        builder.accept::<u64>().spawn().unwrap();
+        sleep(Duration::from_secs(10)).await;
+        assert!((15..=20).contains(&starts.load(Ordering::Relaxed)));
+    }
+}
+
+/// Guarantee: restart-limit.
+#[tokio::test(start_paused = true)]
+async fn success_or_a_minute_without_a_failure_resets_the_count() {
+    let (ada, _) = pair().await;
+    restarting(&ada, &clumsy(0).0).max_restarts(1).spawn().unwrap();
+    let actor = ada.resolve(PATH).unwrap();
+    actor.tell(&PANIC).unwrap();
+    sleep(Duration::from_secs(61)).await;
+    for _ in 0..3 {
+        actor.tell(&PANIC).unwrap();
+        assert_eq!(actor.ask(&0_u64, LONG).await, Ok(1_u64));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_drains_the_queue_through_restarts() {
+    /// Fails twice in its own timer, which causes a delay.
+    struct Late(Arc<AtomicU32>);
+
+    impl Actor<()> for Late {
+        async fn on_start(&mut self, cx: &mut Context) {
+            cx.start_timer("own", Schedule::after(Duration::ZERO), &()).unwrap();
+        }
+
+        async fn receive(&mut self, (): (), _: &mut Context) {
+            if self.0.fetch_add(1, Ordering::Relaxed) < 2 {
+                resume_unwind(Box::new("planned"));
+            }
+        }
+    }
+
+    let (ada, _) = pair().await;
+    let calls = Arc::default();
+    let builder = ada.restarting(PATH, move || Late(Arc::clone(&calls))).accept::<()>();
+    builder.restart_delay(Duration::MAX, Duration::MAX).spawn().unwrap();
+    sleep(Duration::from_secs(1)).await;
+    ada.resolve(PATH).unwrap().tell(&()).unwrap();
+    assert_eq!(ada.shutdown(LONG).await.unhandled, 0);
 }
 
 /// Guarantee: restart-limit.

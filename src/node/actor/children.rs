@@ -14,70 +14,13 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::handle::Control;
-use super::{Actor, ActorBuilder, Context, LocalActor, Restarting, Served, ServedBy};
+use super::{Actor, ActorBuilder, Context, LocalActor};
 use crate::codec::RemoteMessage;
-use crate::node::ServeBuilder;
 use crate::node::core::Core;
 use crate::node::mailbox::directory::RegisterError;
 use crate::path::ActorPath;
 
 impl Context {
-    /// Returns a builder for a child: an actor at the segment `name` below this actor's path, which
-    /// implements a [`protocol!`](crate::protocol) and restarts after a panic.
-    ///
-    /// # Lifetime
-    ///
-    /// A child stops before its parent restarts or stops, and before the parent's `on_stop`. The
-    /// child finishes its current message and runs its own `on_stop`, and its queued messages
-    /// become dead letters. A child that needs more than 5 s is cancelled at its next `.await`.
-    /// The child of a singleton is suspended and stopped together with the singleton's run.
-    ///
-    /// The failure of a child does not affect the parent. To escalate, limit the child's restarts,
-    /// and watch the child. A parent is not notified of the children that its own restart stops.
-    ///
-    /// A child accepts messages from the same peers as its parent, unless the builder sets
-    /// `only_from`.
-    ///
-    /// # Replacing a child
-    ///
-    /// A new child replaces a child with the same name. The old child stops in the way described
-    /// above. The new child receives all further messages, and starts when the old one has stopped.
-    ///
-    /// # Limits
-    ///
-    /// The builder's `spawn` fails if the actor has 65,536 children, if `name` is not a valid
-    /// segment, if the path would have more than 32 segments, or if this actor is an entity.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// use tellwire::prelude::*;
-    ///
-    /// tellwire::protocol! { Upload, trait UploadActor { part: u32 } }
-    ///
-    /// struct Parts;
-    ///
-    /// impl UploadActor for Parts {
-    ///     async fn part(&mut self, _: u32, _: &mut Context) -> Result<(), BoxError> {
-    ///         Ok(())
-    ///     }
-    /// }
-    ///
-    /// fn start_upload(cx: &mut Context) -> Result<(), BoxError> {
-    ///     cx.serve(Upload, "upload", || Parts).spawn()?;
-    ///     Ok(())
-    /// }
-    /// ```
-    pub fn serve<P: ServedBy<A>, A: Send + 'static>(
-        &self,
-        _protocol: P,
-        name: &str,
-        mut factory: impl FnMut() -> A + Send + 'static,
-    ) -> ServeBuilder<P, A> {
-        let actor = Restarting::new(move || Served::new(factory()));
-        ServeBuilder::new(P::accept(self.child(name, actor).with_restarts()))
-    }
-
     /// Starts a closure or another [`Actor`] as a child, at the segment `name` below this actor's
     /// path. The child stops at a panic, and otherwise behaves as [`serve`](Self::serve) describes.
     ///
@@ -93,7 +36,11 @@ impl Context {
         self.child::<M, A>(name, actor).accept::<M>().spawn()
     }
 
-    fn child<T: Send + 'static, A: Actor<T>>(&self, name: &str, actor: A) -> ActorBuilder<T, A> {
+    pub(in crate::node) fn child<T: Send + 'static, A: Actor<T>>(
+        &self,
+        name: &str,
+        actor: A,
+    ) -> ActorBuilder<T, A> {
         let core = Arc::clone(&self.core);
         let Some(control) = &self.control else {
             return ActorBuilder::new(core, Err(RegisterError::InEntity), actor);
@@ -126,8 +73,11 @@ impl Context {
         children.0.lock().is_closed = true;
         let running = children.running();
         // A parent that escalates the end of a child would otherwise fail again after each restart.
-        for child in running.iter().filter_map(|child| self.resolve(child.path()).ok()) {
-            self.unwatch(&child);
+        for child in &running {
+            self.unwatch(child);
+            if let Ok(by_path) = self.resolve(child.path()) {
+                self.unwatch(&by_path);
+            }
         }
         stop_all(&running).await;
         *control.children.lock() = None;

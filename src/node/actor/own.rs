@@ -71,7 +71,16 @@ impl Context {
     /// Ends the timers, the pipes and the children. If the future is dropped, another call
     /// continues.
     pub(super) async fn end_dependents(&mut self) {
-        if let Some(pipes) = self.own.as_mut().and_then(|own| own.pipes.as_mut()) {
+        let unfinished = self.pipes().map_or(0, Pipes::abandon);
+        if self.core.is_finishing() {
+            for _ in 0..unfinished {
+                self.report_lost(
+                    Reason::ActorStopped,
+                    "the node shut down before a pipe completed",
+                );
+            }
+        }
+        if let Some(pipes) = self.pipes() {
             pipes.cancel().await;
         }
         // The panic hook has reported a destructor that panics.
@@ -79,12 +88,8 @@ impl Context {
         self.stop_children().await;
     }
 
-    /// Reports the pipes that a shutdown has not been able to wait for as dead letters.
-    pub(super) fn report_unfinished_pipes(&mut self) {
-        let pipes = self.own.as_mut().and_then(|own| own.pipes.as_mut());
-        for _ in 0..pipes.map_or(0, Pipes::len) {
-            self.report_lost(Reason::ActorStopped, "the node shut down before a pipe completed");
-        }
+    fn pipes(&mut self) -> Option<&mut Pipes> {
+        self.own.as_mut()?.pipes.as_mut()
     }
 
     /// Reports a message that has no sender to notify as a dead letter.

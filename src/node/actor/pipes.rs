@@ -22,6 +22,7 @@ pub(super) struct Pipes {
     tasks: JoinSet<OwnMessage>,
     /// An output that has been taken from `tasks`. The mutex only keeps `Context` `Sync`.
     next: Mutex<Option<OwnMessage>>,
+    is_abandoned: bool,
     control: Arc<Control>,
     /// Makes a graceful shutdown wait.
     _pending: TaskTrackerToken,
@@ -42,6 +43,7 @@ impl Context {
             Pipes {
                 tasks: JoinSet::new(),
                 next: Mutex::new(None),
+                is_abandoned: false,
                 control: Arc::clone(&control),
                 _pending: core.tasks.pipes.token(),
             }
@@ -96,6 +98,11 @@ impl Pipes {
 
     pub(super) fn pop(&mut self) -> Option<OwnMessage> {
         self.has_output().then(|| self.next.get_mut().take())?
+    }
+
+    /// Gives the futures up. Returns their number at the first call, and 0 afterwards.
+    pub(super) fn abandon(&mut self) -> usize {
+        if std::mem::replace(&mut self.is_abandoned, true) { 0 } else { self.len() }
     }
 
     /// Drops the futures, and waits until their destructors have run.

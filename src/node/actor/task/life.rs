@@ -15,6 +15,7 @@ use crate::node::actor::handle::Control;
 use crate::node::actor::restart::{FIRST_DELAY, FailedIn};
 use crate::node::mailbox::Envelope;
 use crate::node::mailbox::directory::{Directory, MessageOrigin};
+use crate::node::mailbox::services::Turnover;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::schedule::cancellation::cancelled;
 use crate::node::schedule::panics::panics;
@@ -53,10 +54,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
                 self.end_after_failure(true);
             }
             Some(false) => {}
-            None => {
-                tracing::trace!(path = %self.context.path, "actor interrupted by the node");
-                self.report_unfinished_pipes();
-            }
+            None => tracing::trace!(path = %self.context.path, "actor interrupted by the node"),
         }
         // The interruption has reached the children too, even those that are suspended.
         self.end_dependents().await;
@@ -87,7 +85,6 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
                 return self.end_after_failure(has_panicked);
             }
         }
-        self.report_unfinished_pipes();
         self.end_dependents().await;
         if !self.context.is_unhandled {
             self.context.run_stop_hook(&mut self.actor).await;
@@ -99,12 +96,6 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         if self.context.has_dependents() {
             // Boxed, so that the rare wait does not enlarge every actor.
             Box::pin(self.context.end_dependents()).await;
-        }
-    }
-
-    fn report_unfinished_pipes(&mut self) {
-        if self.context.core.is_finishing() {
-            self.context.report_unfinished_pipes();
         }
     }
 
@@ -155,10 +146,13 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     /// Unregisters the actor. An interrupted message and all queued messages become dead letters,
     /// and their senders are notified.
     fn shut_down(mut self) {
+        let has_panicked = self.control.has_panicked.load(Ordering::Acquire);
+        let stopping = Turnover::Stopping { registered: &self.control.registration, has_panicked };
+        self.context.core.directory.services().notify_turnover(stopping);
         self.context.core.unregister_exactly(&self.control.registration);
         // The event follows the release of the path. Otherwise, a subscriber could mistake the
         // panicked actor for its replacement.
-        if self.control.has_panicked.load(Ordering::Acquire) {
+        if has_panicked {
             self.life.record_panic();
             let path = self.context.path.clone();
             self.context.core.observers.publish_event(NodeEvent::ActorPanicked { path });
