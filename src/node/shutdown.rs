@@ -246,8 +246,10 @@ impl Shutdown {
     }
 
     fn is_idle(&self, core: &Core) -> bool {
+        // A pipe may never end, and the stop hooks of all actors still need their time.
+        let may_await_pipes = self.started_at.elapsed() < self.deadline / 2;
         core.directory.is_idle(self.requester)
-            && core.tasks.pipes.is_empty()
+            && (!may_await_pipes || core.tasks.pipes.is_empty())
             && core.peers.local().outbox.is_drained()
             && core.peers.unanswered() <= self.callers(core)
     }

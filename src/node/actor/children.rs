@@ -181,6 +181,7 @@ async fn stop_all(actors: &[LocalActor]) {
     if timeout(STOP_TIMEOUT, all_stopped(actors)).await.is_ok() {
         return;
     }
+    tracing::warn!(timeout = ?STOP_TIMEOUT, "child actors did not stop in time and are cancelled");
     for actor in actors {
         actor.interrupt();
     }
