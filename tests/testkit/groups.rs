@@ -71,6 +71,7 @@ async fn starting_member_routes_to_all_workers() {
     workers.publish(&PUBLISHED).unwrap();
     workers.tell_all(&BROADCAST).unwrap();
     newcomer.group("nobody").tell_any(&0_u32).unwrap();
+    newcomer.group("nobody").tell_all(&0_u32).unwrap();
     assert_eq!(newcomer.group("sleepers").ask_any::<u32, u32>(&0, WAIT).await, Ok(0));
     sleep(WAIT).await;
 
@@ -84,7 +85,7 @@ async fn starting_member_routes_to_all_workers() {
         let expected = (0..KEYS).filter(is_owned).chain([PUBLISHED, BROADCAST]);
         assert_eq!(received, Vec::from_iter(expected), "node {index}");
     }
-    assert_eq!(newcomer.stats().dead_letters_for(Reason::Unreachable), 1);
+    assert_eq!(newcomer.stats().dead_letters_for(Reason::Unreachable), 2);
 }
 
 #[tokio::test(start_paused = true)]
@@ -119,6 +120,14 @@ async fn calls_before_the_first_contact_are_bounded() {
     assert_eq!(node.stats().dead_letters_for(Reason::OutboxFull), 1);
     let asked = sleepers.ask_any::<u32, u32>(&0, SECOND).await;
     assert!(matches!(asked, Err(RouteAskError::NoContact { .. })), "{asked:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_before_the_first_contact_reports_buffered_tells() {
+    let node = lone_builder().seeds(["mem://absent:1"]).start().await.unwrap();
+    node.group("workers").tell_any(&0_u32).unwrap();
+    node.group("workers").tell_all(&0_u32).unwrap();
+    assert_eq!(node.shutdown(WAIT).await.unflushed, 2);
 }
 
 #[tokio::test(start_paused = true)]

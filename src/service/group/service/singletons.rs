@@ -133,7 +133,9 @@ impl Groups {
         if self.is_starting(core) {
             return None;
         }
-        let is_known = FirstContact::missing(core).is_none();
+        // A shutdown ends the wait of a node that has never joined, and must count its tells.
+        let has_given_up = core.is_stopping() && self.cluster.view().borrow().is_outside();
+        let is_known = FirstContact::missing(core).is_none() && !has_given_up;
         let select = |selector: &Selector| topic.view(selector, || self.view(topic, selector));
         let actor = |member: &Arc<GroupMember>| member.actor(core).ok().cloned();
         let all = select(&Selector::default());
@@ -147,6 +149,7 @@ impl Groups {
             return None;
         }
         let member = match target {
+            Target::All if view.members.is_empty() => None,
             Target::All => {
                 return Some(Receivers::All(view.members.iter().filter_map(actor).collect()));
             }
