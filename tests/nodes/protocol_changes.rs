@@ -171,14 +171,16 @@ async fn refusal_can_change_for_every_codec_and_composite() {
     {
         let expected = Ok(reply.clone());
         assert_eq!(ask(Ok::<R, SoldOut>(reply.clone())).await, expected);
-        assert_eq!(ask(Ok::<R, Busy>(reply.clone())).await, expected);
         assert_eq!(ask::<_, R>(Err::<R, _>(SoldOut)).await, Err(unknown::<SoldOut>()));
         assert_eq!(ask::<_, R>(Err::<R, _>(Busy)).await, Err(unknown::<Busy>()));
         let expected = Ok(Ok::<R, Closed>(reply.clone()));
-        assert_eq!(ask(Ok::<R, Busy>(reply.clone())).await, expected);
+        assert_eq!(ask(Ok::<R, SoldOut>(reply.clone())).await, expected);
         assert_eq!(ask(reply).await, expected);
     }
     let note = Note { text: "tea".to_owned() };
+    assert_eq!(ask(Ok::<_, Busy>(note.clone())).await, Ok(note.clone()));
+    assert_eq!(ask(Ok::<_, Busy>(7_u32)).await, Ok(Ok::<_, Closed>(7_u32)));
+    assert_eq!(ask(Ok::<_, Note>(vec![7_u32])).await, Ok(vec![7_u32]));
     check(()).await;
     check(Receipt { cents: 300 }).await;
     check(vec![Receipt { cents: 300 }]).await;
@@ -227,6 +229,9 @@ async fn reply_of_another_type_is_never_misread() {
         );
     }
     ask::<_, Result<u32, SoldOut>>(1_i32).await.unwrap_err();
+    // An inner `Err` has the same flag as `Some`.
+    let nested = Ok::<Result<Note, Receipt>, Busy>(Err(Receipt { cents: 1 }));
+    ask::<_, Option<Receipt>>(nested).await.unwrap_err();
 }
 
 #[tokio::test(start_paused = true)]

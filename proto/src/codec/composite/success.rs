@@ -10,8 +10,8 @@
 //!
 //! The manifest of a `Result` is a hash, and its bytes alone do not show that they contain an `R`.
 //! The caller therefore looks for the `E` that yields the hash: among the parts that the format
-//! lists, and then among its own types. A framed `Result` needs no search, because its part is
-//! named. If neither proves the type, the reply is refused.
+//! lists, and then among its own types. A framed `Result` needs no search if its part is named.
+//! If neither proves the type, the reply is refused.
 
 use std::sync::Arc;
 
@@ -144,9 +144,8 @@ fn find(
         }
         (None, _) if content.is_refusal || reply.codec != FRAMED => None,
         (_, Some(manifest)) => named(manifest),
-        (Some((_, found)), None) => Some(found),
-        // The decoder of a nested composite checks the names of its parts.
-        (None, None) => expected.iter().find(|(.., manifest)| manifest.starts_with(MADE)),
+        // A nested composite has no name, and different composites can have the same bytes.
+        (proven, None) => proven.map(|(_, found)| found),
     };
     Ok(found.map(|(place, shape, manifest)| {
         publish(shape, manifest);
