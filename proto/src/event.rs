@@ -146,7 +146,7 @@ impl Reason {
     #[must_use]
     pub const fn remedy(self) -> Option<&'static str> {
         match self {
-            Self::UnknownPath => Some("check the spelling, and that the actor has started"),
+            Self::UnknownPath => Some("check the spelling, and that the actor is running"),
             Self::UnknownManifest => Some("register the message type in the receiving program"),
             Self::NotAccepted => Some(
                 "add the message type with `accept` where the actor is registered, or allow the \
