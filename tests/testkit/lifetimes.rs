@@ -174,7 +174,7 @@ impl Scenario {
         let deadline = self.draw_duration();
         if self.is_running(index) {
             let node = self.network.node(index).unwrap();
-            let shutdown = tokio::spawn(async move { drop(node.shutdown(deadline).await) });
+            let shutdown = tokio::spawn(async move { _ = node.shutdown(deadline).await });
             self.shutdowns.insert(index, shutdown);
         }
         format!("shut down {index} within {deadline:?}")

@@ -430,7 +430,7 @@ impl Faults<'_> {
     fn shut_down(&mut self, index: usize) {
         if self.is_running(index) {
             let node = self.network.node(index).unwrap();
-            let shutdown = tokio::spawn(async move { drop(node.shutdown(MINUTE).await) });
+            let shutdown = tokio::spawn(async move { _ = node.shutdown(MINUTE).await });
             self.shutdowns.insert(index, shutdown);
         }
     }
