@@ -6,12 +6,14 @@ use std::time::Duration;
 use tellwire::Node;
 use tellwire::event::Reason;
 use tellwire::group::{RouteAskError, RouteError};
+use tellwire::membership::Phase;
+use tellwire::membership::settings::ClusterSettings;
 use tellwire::node::{AskError, Context, Handles, NodeBuilder, TellError};
 use tellwire::singleton::Run;
 use tellwire::testkit::Network;
 use tellwire::transport::InProcessNetwork;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
 const WAIT: Duration = Duration::from_secs(10);
@@ -103,6 +105,54 @@ async fn node_without_other_seeds_does_not_wait() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn local_workers_are_used_while_the_seeds_are_down() {
+    let node = lone_builder().seeds(["mem://absent:1"]).start().await.unwrap();
+    let began = Instant::now();
+    let workers = node.group("workers");
+    workers.tell_any(&1_u32).unwrap();
+    let mut inbox = join_inbox(&node);
+    workers.tell_any(&2_u32).unwrap();
+    workers.send_any(&3_u32).await.unwrap();
+    workers.tell_any(&4_u32).unwrap();
+    for number in 1..=4 {
+        assert_eq!(inbox.recv().await, Some(number));
+    }
+    join_sleeper(&node);
+    assert_eq!(node.group("sleepers").ask_any::<u32, u32>(&0, WAIT).await, Ok(0));
+    assert!(began.elapsed() < SECOND);
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_that_joins_beside_a_crashed_one_uses_a_healthy_worker() {
+    for is_ask in [true, false] {
+        let builder = Network::builder(4).seeds([0, 1]).latency(Duration::from_millis(1));
+        let builder = builder.each(|_, node| node.cluster_settings(ClusterSettings::default()));
+        let network = builder.start().await.unwrap();
+        network.members().all_up(4).await;
+        network.node(3).unwrap().shutdown(3 * WAIT).await;
+        join_sleeper(&network.node(1).unwrap());
+        let mut inbox = join_inbox(&network.node(1).unwrap());
+        sleep(WAIT).await;
+
+        let newcomer = network.restart(3).await.unwrap();
+        while newcomer.cluster().phase() == Phase::Joining {
+            sleep(Duration::from_millis(1)).await;
+        }
+        // Node 2 never confirms the join, which delays the first contact until it is unreachable.
+        network.crash(2).await.unwrap();
+        let began = Instant::now();
+        if is_ask {
+            assert_eq!(newcomer.group("sleepers").ask_any::<u32, u32>(&0, WAIT).await, Ok(0));
+        } else {
+            newcomer.group("workers").tell_any(&1_u32).unwrap();
+            assert_eq!(inbox.recv().await, Some(1));
+        }
+        assert!(began.elapsed() < 3 * SECOND, "ask: {is_ask}, {:?}", began.elapsed());
+        timeout(SECOND, newcomer.group("workers").when_members(1)).await.unwrap_err();
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn calls_before_the_first_contact_are_bounded() {
     let mut settings = tellwire::Settings::default();
     settings.outbox.max_frames = 16;
@@ -111,7 +161,7 @@ async fn calls_before_the_first_contact_are_bounded() {
     join_sleeper(&node);
     let sleepers = node.group("sleepers");
     for _ in 0..16 {
-        sleepers.tell_any(&0_u32).unwrap();
+        sleepers.tell_by("key", &0_u32).unwrap();
         sleepers.publish(&0_u32).unwrap();
     }
     assert_eq!(sleepers.tell_any(&0_u32), Err(RouteError::Tell(TellError::Full)));

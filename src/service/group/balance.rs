@@ -6,8 +6,8 @@
 //! ```
 //!
 //! A singleton may temporarily have no running instance. Tells are then buffered until the
-//! singleton starts, and asks wait behind the tells. The same applies to every group until the
-//! node's first contact with its cluster.
+//! singleton starts, and asks wait behind the tells. The same applies to a group without a known
+//! member until the node's first contact with its cluster.
 //!
 //! An ask is queued for a member only once the link to that member is up, unless no other member is
 //! left. A member that has crashed unnoticed therefore delays the ask by a single dial.
@@ -47,7 +47,7 @@ struct Candidates<'a> {
 
 /// Sends a tell to one member, without waiting.
 pub(super) fn tell<M: Message>(group: &Group, message: &M) -> Result<(), RouteError> {
-    if group.must_buffer() {
+    if group.must_buffer() && !has_usable_member(group) {
         return Ok(buffer(group, Target::Any, message)?);
     }
     let view = group.view();
@@ -80,7 +80,7 @@ pub(super) fn tell<M: Message>(group: &Group, message: &M) -> Result<(), RouteEr
 /// Sends a tell to one member, waiting until any candidate has capacity.
 pub(super) async fn send<M: Message + Sync>(group: &Group, message: &M) -> Result<(), RouteError> {
     if group.is_starting() {
-        Box::pin(FirstContact::wait(&group.core)).await;
+        Box::pin(wait_for_any_member(group)).await;
     }
     if is_unknown(group) {
         Box::pin(wait_for_sync(group, now() + MEMBERS_TIMEOUT)).await;
@@ -135,7 +135,7 @@ where
 {
     let deadline = deadline_after(wait);
     if group.is_starting() {
-        Box::pin(wait_for_contact(group, deadline)).await?;
+        Box::pin(wait_for_member_or_contact(group, deadline)).await?;
     }
     let groups = group.groups.as_ref().filter(|_| group.view().has_standby_nodes);
     let _counted = groups.and_then(|groups| groups.count_ask(&group.topic));
@@ -225,6 +225,41 @@ pub(super) async fn wait_for_contact(
         _ if group.is_starting() => Err(AskError::from(TellError::Stopped).into()),
         _ => Ok(()),
     }
+}
+
+/// Like [`wait_for_contact`], but succeeds as soon as a member can be used.
+async fn wait_for_member_or_contact(group: &Group, deadline: Instant) -> Result<(), RouteAskError> {
+    drop(timeout_at(deadline.into(), wait_for_any_member(group)).await);
+    if has_usable_member(group) { Ok(()) } else { wait_for_contact(group, deadline).await }
+}
+
+/// Waits until a member can be used, or the wait for the first contact has ended.
+async fn wait_for_any_member(group: &Group) {
+    let mut changes = group.topic.changes.subscribe();
+    let member = async {
+        loop {
+            group.topic.pending.wait_until_empty().await;
+            if has_usable_member(group) || changes.changed().await.is_err() {
+                return;
+            }
+        }
+    };
+    let contact = async {
+        // A member that has crashed unnoticed delays the first contact, but not this fetch.
+        wait_for_sync(group, deadline_after(group.core.settings.association.give_up_after)).await;
+        FirstContact::wait(&group.core).await;
+    };
+    tokio::select! { biased;
+        () = member => {}
+        () = FirstContact::wait(&group.core) => {}
+        () = contact => {}
+    }
+}
+
+/// Returns whether a member is known, and a message to it would overtake no buffered tell. The view
+/// omits members whose nodes do not know this node yet, and might refuse the message.
+fn has_usable_member(group: &Group) -> bool {
+    group.topic.pending.is_empty() && !group.view().members.is_empty()
 }
 
 fn is_unknown(group: &Group) -> bool {

@@ -77,8 +77,16 @@ use crate::service::state::{StateError, Write};
 ///
 /// A node with seeds does not know its groups when it starts. A client learns them from the first
 /// member that answers, and a member once all reachable members know that it has joined. Until this
-/// *first contact*, asks and sends wait, and tells and published messages are buffered within the
-/// limits of an outbox. A buffered tell to a group that turns out to be empty is a dead letter.
+/// *first contact*, a call behaves as follows:
+///
+/// - `tell_any`, `send_any`, `ask_any` and `ask_stream` use any known member at once, such as a
+///   local actor. They wait or buffer only while no member is known, or while earlier tells to the
+///   group are still buffered, so that tells keep their order.
+/// - `tell_by`, `tell_all` and `publish` need all members, and buffer the message.
+/// - `ask_all` and `when_members` wait.
+///
+/// The buffers have the limits of an outbox. A buffered tell to a group that turns out to be empty
+/// is a dead letter.
 ///
 /// The wait ends after `association.give_up_after` at the latest, and the node then uses the
 /// members that it knows. A node that has no seeds other than itself does not wait.

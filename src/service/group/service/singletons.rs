@@ -130,9 +130,7 @@ impl Groups {
 
     /// Returns the receivers of a buffered tell, or `None` if the tell has to wait.
     fn route(&self, core: &Arc<Core>, topic: &Topic, tell: &BufferedTell) -> Option<Receivers> {
-        if self.is_starting(core) {
-            return None;
-        }
+        let is_starting = self.is_starting(core);
         // A shutdown ends the wait of a node that has never joined, and must count its tells.
         let has_given_up = core.is_stopping() && self.cluster.view().borrow().is_outside();
         let is_known = FirstContact::missing(core).is_none() && !has_given_up;
@@ -145,7 +143,8 @@ impl Groups {
             return first.filter(|actor| !actor.is_unreachable()).map(Receivers::One);
         };
         let view = select(selector);
-        if view.members.is_empty() && !is_known {
+        let needs_all = !matches!(target, Target::Any);
+        if is_starting && needs_all || view.members.is_empty() && (is_starting || !is_known) {
             return None;
         }
         let member = match target {
