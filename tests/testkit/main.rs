@@ -46,6 +46,7 @@ mod settings;
 #[path = "../common/simulated.rs"]
 mod simulated;
 mod single_instance;
+mod singleton_drain;
 mod singletons;
 mod state_replication;
 mod streams;

@@ -15,6 +15,8 @@
 //! that senders are holding back under flow control. New tells are buffered at the senders, within
 //! the outbox limits, for as long as the run is draining. The run has three quarters of the
 //! shutdown deadline, or of `cluster.leave_timeout` (30 s) if the node only leaves the cluster.
+//! Within that time, the run also waits for the mailboxes of its descendants, and for up to 5 s for
+//! piped futures.
 //!
 //! - If another member is unreachable, the next run may have to wait until that member returns or
 //!   is downed.

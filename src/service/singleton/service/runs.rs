@@ -202,6 +202,9 @@ impl Task {
     /// messages can only come from senders that were themselves waiting for capacity, and a quiet
     /// period allows for those.
     ///
+    /// The actor's descendants must be idle too. They need no quiet period, because a child with a
+    /// timer or with senders of its own would never have one.
+    ///
     /// Returns the reason if the drain had to be cut short.
     async fn drain(&mut self, actor: &LocalActor) -> Option<&'static str> {
         let path = actor.path().local();
@@ -210,23 +213,38 @@ impl Task {
         let mut barrier = FlushBarrier::start(&self.core, senders, path);
         let quiet_period = QUIET_PERIOD + 4 * barrier.round_trip().min(MAX_ROUND_TRIP);
         let mut last_turns = None;
+        let mut last_turns_below = None;
         let mut idle_since = now();
-        let pipes_deadline = now() + PIPES_TIMEOUT;
+        let settle_deadline = now() + SETTLE_TIMEOUT;
         let mut stop_reason = self.forced_stop_reason(LEAVE_NOTICE_TIMEOUT);
         while stop_reason.is_none() && timeout(DRAIN_POLL_INTERVAL, actor.stopped()).await.is_err()
         {
             let is_flushed = barrier.is_complete();
             let turns = self.core.directory.fetch_count_if_idle(path);
-            let awaits_pipes = actor.has_pipes() && now() < pipes_deadline;
+            let descendants = actor.descendants();
+            let turns_below = self.turns_if_idle(&descendants);
+            // Descendants are read one by one, so a message between two of them can be missed. That
+            // message shows as a turn in the next poll.
+            let is_unsettled =
+                turns_below != last_turns_below || descendants.iter().any(LocalActor::has_pipes);
+            let is_busy = turns_below.is_none() || is_unsettled && now() < settle_deadline;
+            last_turns_below = turns_below;
+            let awaits_pipes = actor.has_pipes() && now() < settle_deadline;
             if !is_flushed || awaits_pipes || turns.is_none() || turns != last_turns {
                 (last_turns, idle_since) = (turns, now());
             }
-            if now().saturating_duration_since(idle_since) >= quiet_period {
+            if !is_busy && now().saturating_duration_since(idle_since) >= quiet_period {
                 break;
             }
             stop_reason = self.forced_stop_reason(DRAIN_POLL_INTERVAL);
         }
         stop_reason
+    }
+
+    /// Returns how often `actors` have fetched messages, or `None` if one of them has work left.
+    fn turns_if_idle(&self, actors: &[LocalActor]) -> Option<u64> {
+        let directory = &self.core.directory;
+        actors.iter().map(|actor| directory.fetch_count_if_idle(actor.path().local())).sum()
     }
 
     /// Returns whether this node may run the singleton: the node is an active cluster member and
@@ -277,8 +295,9 @@ impl Task {
 /// added. The period allows for senders that were waiting for capacity when the actor left its
 /// group.
 const QUIET_PERIOD: Duration = Duration::from_millis(200);
-/// How long a drain waits for piped futures, which may never complete.
-const PIPES_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a drain waits for piped futures, which may never complete, and for a poll interval in
+/// which no descendant receives a message, which may never come.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a stopping singleton is checked for remaining work. Mailboxes do not signal that they
 /// are idle.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
