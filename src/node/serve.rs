@@ -41,11 +41,13 @@ impl Context {
     ///
     /// A child stops before its parent restarts or stops, and before the parent's `on_stop`. The
     /// child finishes its current message and runs its own `on_stop`, and its queued messages
-    /// become dead letters. A child that needs more than 5 s is cancelled at its next `.await`.
+    /// become dead letters. A child that needs more than 5 s is cancelled at its next `.await`. It
+    /// gets another 5 s for each level of descendants, which stop before its `on_stop`.
     /// The child of a singleton is suspended and stopped together with the singleton's run.
     ///
     /// The failure of a child does not affect the parent. To escalate, limit the child's restarts,
-    /// and watch the child. A parent is not notified of the children that its own restart stops.
+    /// and watch the child. After a restart, a parent receives no `Terminated` for any earlier
+    /// child, even if the notification was already queued.
     ///
     /// A child accepts messages from the same peers as its parent, unless the builder sets
     /// `only_from`.
@@ -207,6 +209,8 @@ impl<P> TypedActor<P> {
 
     /// Puts the message of a `local` row into the actor's mailbox, without waiting. The message may
     /// overtake earlier messages that were sent by path.
+    ///
+    /// The message names a sender only if a handler of this actor or of a descendant sends it.
     ///
     /// # Errors
     ///

@@ -76,6 +76,8 @@ impl TreeActor for Branch {
     }
 
     async fn on_stop(&mut self, _: &mut Context) {
+        // A hook that is cancelled does not get past this point.
+        sleep(SECOND / 100).await;
         self.record("stop");
     }
 }
@@ -109,7 +111,89 @@ async fn parent_escalates_a_child_that_exceeds_its_limit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn hanging_descendant_is_cancelled() {
+async fn queued_notice_of_an_earlier_child_does_not_reach_the_restarted_parent() {
+    let (node, _, mut events) = tree(1).await;
+    at(&node, "").tell(&SLEEP).unwrap();
+    at(&node, "").tell(&PANIC).unwrap();
+    at(&node, "/child").tell(&PANIC).unwrap();
+    at(&node, "/child").tell(&PANIC).unwrap();
+    sleep(LONG).await;
+    assert_eq!(events.drain(), ["start 0", "start 1", "start 0"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn tells_of_an_actor_and_of_its_child_do_not_reset_its_restarts() {
+    use std::sync::OnceLock;
+
+    use tellwire::node::TypedActor;
+
+    tellwire::protocol! { Ready, trait ReadyActor { plain: (), here(local): (), fail(local): u8 } }
+
+    #[derive(Clone)]
+    struct Failing {
+        root: Arc<OnceLock<TypedActor<Ready>>>,
+        is_from_child: bool,
+        is_local: bool,
+    }
+
+    impl ReadyActor for Failing {
+        async fn on_start(&mut self, cx: &mut Context) -> Result<(), BoxError> {
+            let root = self.root.get().unwrap();
+            if cx.path() == root.path() {
+                Ready::start_timer(cx, "fail", Schedule::after(SECOND), 0_u8)?;
+                if self.is_from_child {
+                    let child = self.clone();
+                    cx.serve(Ready, "child", move || child.clone()).spawn()?;
+                    return Ok(());
+                }
+            }
+            if self.is_local {
+                return Ok(root.tell_local(())?);
+            }
+            Ok(cx.reach(&root.typed_path())?.tell(&())?)
+        }
+
+        async fn plain(&mut self, (): (), _: &mut Context) -> Result<(), BoxError> {
+            Ok(())
+        }
+
+        async fn here(&mut self, (): (), _: &mut Context) -> Result<(), BoxError> {
+            Ok(())
+        }
+
+        async fn fail(&mut self, _: u8, _: &mut Context) -> Result<(), BoxError> {
+            resume_unwind(Box::new("planned"))
+        }
+    }
+
+    for (is_from_child, is_local) in [(false, false), (false, true), (true, false), (true, true)] {
+        let node = Net::Mem(InProcessNetwork::new()).node().await;
+        let root = Arc::new(OnceLock::new());
+        let actor = Failing { root: Arc::clone(&root), is_from_child, is_local };
+        let builder = node.serve(Ready, "/user/root", move || actor.clone());
+        let root = root.get_or_init(|| builder.max_restarts(2).spawn().unwrap());
+        within("the limit", root.stopped()).await;
+        assert_eq!(node.stats().dead_letters_total(), 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn typed_reference_to_an_unrelated_actor_names_no_sender() {
+    let node = Net::Mem(InProcessNetwork::new()).node().await;
+    let (record, mut senders) = collector();
+    let note = async |record: &mut Box<dyn Fn(_) + Send>, _: u32, cx: &mut Context| {
+        record(cx.sender().cloned());
+    };
+    node.spawn_with("/user/ro", Box::new(record) as _, note).unwrap();
+    let tell =
+        async |(): (), cx: &mut Context| cx.resolve_typed::<Tree>("/user/ro").unwrap().tell(&PING);
+    node.spawn("/user/root", tell).unwrap();
+    node.resolve("/user/root").unwrap().tell(&()).unwrap();
+    assert_eq!(senders.next().await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn hanging_descendant_is_cancelled_and_its_ancestors_run_their_stop_hooks() {
     let (node, root, mut events) = tree(2).await;
     at(&node, "/child/child").tell(&HANG).unwrap();
     sleep(SECOND).await;
@@ -117,7 +201,7 @@ async fn hanging_descendant_is_cancelled() {
     root.stop();
     within("the stop", root.stopped()).await;
     assert_eq!(start.elapsed().as_secs(), 5);
-    assert_eq!(events.drain().last().unwrap(), "stop 2");
+    assert_eq!(events.drain(), ["stop 1", "stop 2"]);
     assert!(!node.directory().contains("/user/root/child/child"));
     assert_eq!(node.stats().dead_letters_for(Reason::ActorStopped), 1);
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tellwire::event::Reason;
-use tellwire::node::{EffectError, TypedActor};
+use tellwire::node::{EffectError, Reply, TypedActor};
 use tellwire::prelude::*;
 use tellwire::transport::InProcessNetwork;
 use tokio::sync::oneshot;
@@ -23,12 +23,22 @@ struct Run(Box<dyn FnOnce(&mut Context) + Send>);
 struct Block(oneshot::Receiver<()>);
 #[derive(Clone)]
 struct Output(u32);
+/// Panics when it is dropped. Its handler never returns.
+struct Fragile;
+
+impl Drop for Fragile {
+    fn drop(&mut self) {
+        resume_unwind(Box::new("planned"));
+    }
+}
 
 tellwire::protocol! {
     Piping, trait PipingActor {
         run(local): Run,
         block(local): Block,
         output(local): Output,
+        fragile(local): Fragile,
+        never(later): () => (),
     }
 }
 
@@ -47,6 +57,21 @@ impl PipingActor for Piper {
     async fn output(&mut self, Output(number): Output, _: &mut Context) -> Result<(), BoxError> {
         (self.0)(number);
         Ok(())
+    }
+
+    async fn fragile(&mut self, _held: Fragile, _: &mut Context) -> Result<(), BoxError> {
+        pending().await
+    }
+
+    async fn never(&mut self, (): (), _held: Reply<()>, _: &mut Context) -> Result<(), BoxError> {
+        pending().await
+    }
+
+    async fn on_stop(&mut self, cx: &mut Context) {
+        if cx.path().name() == "bystander" {
+            sleep(SECOND / 100).await;
+            (self.0)(0);
+        }
     }
 }
 
@@ -151,6 +176,67 @@ async fn local_messages_wait_for_capacity_and_are_accounted_for() {
     });
     assert_eq!(sent, Err(TellError::Stopped));
     assert_eq!(node.stats().dead_letters_for(Reason::ActorStopped), CAPACITY as u64);
+}
+
+#[tokio::test(start_paused = true)]
+async fn endless_future_leaves_time_for_the_stop_hooks() {
+    let (node, actor, _) = piper().await;
+    let (record, mut stops) = collector();
+    let factory = move || Piper(Arc::new(record.clone()));
+    node.serve(Piping, "/user/bystander", factory).spawn().unwrap();
+    pipe(&actor, pending());
+    assert_eq!(node.shutdown(10 * SECOND).await.unhandled, 1);
+    assert_eq!(stops.drain(), [0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn outputs_whose_destructors_panic_do_not_abort_the_stop() {
+    let (node, actor, _) = piper().await;
+    let (unblock, until) = oneshot::channel();
+    run(&actor, |cx| {
+        cx.spawn("child", async |(): (), _: &mut Context| {}).unwrap();
+        for _ in 0..4 {
+            Piping::pipe(cx, ready(Fragile)).unwrap();
+        }
+    });
+    actor.tell_local(Block(until)).unwrap();
+    sleep(SECOND).await;
+    actor.stop();
+    unblock.send(()).unwrap();
+    actor.stopped().await;
+    assert!(!node.directory().contains("/user/piper/child"));
+    assert!(!node.directory().contains("/user/piper"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn interrupted_and_queued_local_messages_are_reported_although_destructors_panic() {
+    let (node, actor, _) = piper().await;
+    for _ in 0..3 {
+        actor.tell_local(Fragile).unwrap();
+    }
+    actor.tell_local(Output(0)).unwrap();
+    assert_eq!(node.shutdown(SECOND).await.unhandled, 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn local_message_whose_handler_panics_is_one_dead_letter() {
+    let (node, actor, mut outputs) = piper().await;
+    run(&actor, |_| resume_unwind(Box::new("planned")));
+    actor.tell_local(Output(0)).unwrap();
+    outputs.next().await;
+    assert_eq!(node.stats().dead_letters_for(Reason::Panicked), 1);
+    assert_eq!(node.stats().dead_letters_total(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn interrupted_later_ask_is_reported() {
+    let (node, actor, _) = piper().await;
+    let (answer, report) = tokio::join!(actor.ask(&(), LONG), async {
+        sleep(SECOND).await;
+        node.shutdown(4 * SECOND).await
+    });
+    assert!(answer.is_err());
+    assert_eq!(report.unhandled, 1);
 }
 
 #[cfg(feature = "entities")]

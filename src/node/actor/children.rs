@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 use super::handle::Control;
 use super::{Actor, ActorBuilder, Context, LocalActor};
@@ -19,6 +19,11 @@ use crate::codec::RemoteMessage;
 use crate::node::core::Core;
 use crate::node::mailbox::directory::RegisterError;
 use crate::path::ActorPath;
+
+tokio::task_local! {
+    /// The path of the child that the current task runs.
+    pub(super) static CHILD: Arc<ActorPath>;
+}
 
 impl Context {
     /// Starts a closure or another [`Actor`] as a child, at the segment `name` below this actor's
@@ -57,13 +62,27 @@ impl Context {
     pub(super) fn is_sender_own(&self) -> bool {
         let Some(sender) = self.sender() else { return false };
         let is_local = sender.address().is_none_or(|address| address == self.core.address());
-        let rest = sender.local().strip_prefix(self.path.local()).filter(|_| is_local);
-        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/') && self.has_children())
+        is_local
+            && is_at_or_below(sender, &self.path)
+            && (sender.local() == self.path.local() || self.has_children())
+    }
+
+    /// Returns whether the full path `path` is that of this actor or of one of its ancestors.
+    pub(in crate::node) fn is_own_or_ancestor(&self, path: &ActorPath) -> bool {
+        self.control.is_some()
+            && path.address() == self.path.address()
+            && is_at_or_below(&self.path, path)
     }
 
     /// Returns whether the actor has had a child since it last started.
     pub(super) fn has_children(&self) -> bool {
         self.control.as_ref().is_some_and(|control| control.children.lock().is_some())
+    }
+
+    /// Returns the highest registration number among the children since the actor last started.
+    pub(super) fn last_child(&self) -> Option<u64> {
+        let children = self.control.as_ref()?.children.lock().clone()?;
+        children.0.lock().last_registration
     }
 
     /// Stops the children, and waits for them. If the future is dropped, another call continues.
@@ -84,6 +103,23 @@ impl Context {
     }
 }
 
+impl LocalActor {
+    /// Returns the path of the calling actor, if that is this actor or one of its descendants.
+    pub(super) fn own_caller(&self) -> Option<Arc<ActorPath>> {
+        if self.control.registration.is_run_by_caller() {
+            return Some(Arc::new(self.path().clone()));
+        }
+        let child = CHILD.try_with(Arc::clone).ok()?;
+        let is_local = child.address() == self.path().address();
+        (is_local && is_at_or_below(&child, self.path())).then_some(child)
+    }
+
+    /// Returns the number of levels in the tree of which this actor is the root.
+    fn levels(&self) -> u32 {
+        1 + self.children().iter().map(Self::levels).max().unwrap_or(0)
+    }
+}
+
 /// The children of one start of an actor.
 #[derive(Default)]
 pub(super) struct Children(Mutex<Members>);
@@ -91,6 +127,8 @@ pub(super) struct Children(Mutex<Members>);
 #[derive(Default)]
 struct Members {
     by_registration: BTreeMap<u64, LocalActor>,
+    /// The highest registration number of any child, including those that have stopped.
+    last_registration: Option<u64>,
     is_closed: bool,
 }
 
@@ -148,6 +186,7 @@ impl Parent {
             // Another task has used the builder while the parent was ending.
             child.interrupt();
         }
+        members.last_registration = members.last_registration.max(Some(registration));
         members.by_registration.insert(registration, child.duplicate());
         // The pass is read under the lock, so that the child cannot miss a concurrent change.
         if let Some(pass) = self.control.pass.get() {
@@ -173,17 +212,23 @@ impl Drop for Kinship {
     }
 }
 
-/// Stops actors concurrently, and interrupts those that have not stopped after [`STOP_TIMEOUT`].
+/// Stops actors concurrently, and interrupts those that have not stopped after [`STOP_TIMEOUT`] for
+/// each level of their tree. An actor whose descendant hangs thus still has time for its stop hook.
 async fn stop_all(actors: &[LocalActor]) {
+    let start = Instant::now();
+    let mut by_levels = BTreeMap::<u32, Vec<LocalActor>>::new();
     for actor in actors {
+        by_levels.entry(actor.levels()).or_default().push(actor.duplicate());
         actor.stop();
     }
-    if timeout(STOP_TIMEOUT, all_stopped(actors)).await.is_ok() {
-        return;
-    }
-    tracing::warn!(timeout = ?STOP_TIMEOUT, "child actors did not stop in time and are cancelled");
-    for actor in actors {
-        actor.interrupt();
+    for (levels, actors) in by_levels {
+        let timeout = STOP_TIMEOUT * levels;
+        if timeout_at(start + timeout, all_stopped(&actors)).await.is_err() {
+            tracing::warn!(?timeout, "child actors did not stop in time and are cancelled");
+            for actor in &actors {
+                actor.interrupt();
+            }
+        }
     }
     all_stopped(actors).await;
 }
@@ -192,6 +237,12 @@ async fn all_stopped(actors: &[LocalActor]) {
     for actor in actors {
         actor.stopped().await;
     }
+}
+
+/// Returns whether the local part of `path` is that of `root`, or lies below it.
+fn is_at_or_below(path: &ActorPath, root: &ActorPath) -> bool {
+    let rest = path.local().strip_prefix(root.local());
+    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// The maximum number of children per actor, including those that are stopping.

@@ -80,6 +80,7 @@ pub struct Context {
     /// Whether the latest message had a bare envelope, so that `sender`, `reply` and `source` are
     /// all `None`.
     is_bare: bool,
+    pub(super) kind: MessageKind,
     pub(super) is_stopping: bool,
     /// Whether the current message was not handled, although the handler returned.
     pub(super) is_unhandled: bool,
@@ -101,6 +102,16 @@ pub struct Context {
     /// The effects of the current message that wait for the commit of the entity's state.
     #[cfg(feature = "entities")]
     pub(super) staged: super::staged::StagedEffects,
+}
+
+/// The kind of the current message, which decides how its loss is reported.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum MessageKind {
+    Tell,
+    /// An ask, or the delivery of a service that waits for the outcome.
+    Awaited,
+    /// An ask whose reply handle belongs to the handler of a `later` row.
+    LaterAsk,
 }
 
 /// The error returned when a reply cannot be sent.
@@ -139,6 +150,7 @@ impl Context {
             #[cfg(any(feature = "entities", feature = "store"))]
             handling: None,
             is_bare: true,
+            kind: MessageKind::Tell,
             is_stopping: false,
             is_unhandled: false,
             restart_on: RestartOn::Nothing,

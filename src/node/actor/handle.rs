@@ -89,7 +89,7 @@ impl LocalActor {
 
     /// Puts a value of the actor's mailbox type into the mailbox.
     pub(crate) fn tell_as<T: Send + 'static>(&self, message: T) -> Result<(), TellError> {
-        match self.mailbox()?.try_deliver(Delivery::new(message, Envelope::default())) {
+        match self.mailbox()?.try_deliver(self.delivery(message)) {
             Ok(()) => Ok(()),
             Err(Refused::Full(_) | Refused::Overflow(_)) => Err(TellError::Full),
             Err(Refused::Gone(_)) => Err(TellError::Stopped),
@@ -98,7 +98,7 @@ impl LocalActor {
 
     /// Like [`tell_as`](Self::tell_as), but waits while the mailbox is full.
     pub(crate) async fn send_as<T: Send + 'static>(&self, message: T) -> Result<(), TellError> {
-        let mut delivery = Delivery::new(message, Envelope::default());
+        let mut delivery = self.delivery(message);
         loop {
             // The sender is dropped before the wait, because it keeps the mailbox open.
             let room = {
@@ -114,16 +114,33 @@ impl LocalActor {
         }
     }
 
+    /// Names the caller as the sender if the message must count as one of the actor's own.
+    fn delivery<T>(&self, message: T) -> Delivery<T> {
+        Delivery::new(message, Envelope { sender: self.own_caller(), ..Envelope::default() })
+    }
+
     fn mailbox<T: Send + 'static>(&self) -> Result<MailboxSender<T>, TellError> {
         let is_open = self.control.registration.is_open_to(MessageOrigin::ThisNode);
         self.control.mailbox.upgrade().filter(|_| is_open).ok_or(TellError::Stopped)
     }
 
+    /// Returns the actor's running children, their children, and so on.
+    pub(crate) fn descendants(&self) -> Vec<Self> {
+        let mut found = self.children();
+        let below: Vec<_> = found.iter().flat_map(Self::descendants).collect();
+        found.extend(below);
+        found
+    }
+
+    pub(super) fn children(&self) -> Vec<Self> {
+        let children = self.control.children.lock().clone();
+        children.map(|children| children.running()).unwrap_or_default()
+    }
+
     /// Lets the actor and its descendants run only while the gate is open for `pass`.
     pub(crate) fn require_pass(&self, pass: Pass) {
         self.control.pass.set(pass);
-        let children = self.control.children.lock().clone();
-        for child in children.iter().flat_map(|children| children.running()) {
+        for child in self.children() {
             child.require_pass(pass);
         }
     }

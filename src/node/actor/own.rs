@@ -16,6 +16,7 @@ use super::{Context, EffectError};
 use crate::event::{DeadLetter, Reason};
 use crate::node::clock::sleep_until;
 use crate::node::core::Core;
+use crate::node::schedule::panics::discard;
 use crate::time::Schedule;
 
 /// The timers and the pipes of an ordinary actor.
@@ -83,8 +84,11 @@ impl Context {
         if let Some(pipes) = self.pipes() {
             pipes.cancel().await;
         }
-        // The panic hook has reported a destructor that panics.
-        drop(catch_unwind(AssertUnwindSafe(|| self.own = None)));
+        if let Some(own) = self.own.take() {
+            for maker in own.makers.into_inner().into_values() {
+                discard(maker);
+            }
+        }
         self.stop_children().await;
     }
 

@@ -15,7 +15,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use super::handle::Control;
 use super::own::{OwnMessage, Value};
 use super::{Context, EffectError};
-use crate::node::schedule::panics::unless_it_panics;
+use crate::node::schedule::panics::{discard, unless_it_panics};
 
 /// The piped futures of an actor. The value exists until the last output has been handled.
 pub(super) struct Pipes {
@@ -107,7 +107,11 @@ impl Pipes {
 
     /// Drops the futures, and waits until their destructors have run.
     pub(super) async fn cancel(&mut self) {
-        self.tasks.shutdown().await;
+        self.tasks.abort_all();
+        discard(self.next.get_mut().take());
+        while let Some(output) = self.tasks.join_next().await {
+            discard(output);
+        }
     }
 }
 

@@ -62,6 +62,8 @@ pub(super) struct Restarts<A> {
     pub(super) on: RestartOn,
     /// Drops the state of a failed actor.
     pub(super) discard: fn(&mut A),
+    /// The highest registration number among the children of earlier starts, or 0.
+    pub(super) last_earlier_child: u64,
     backoff: Backoff,
     limit: Option<u32>,
     /// The failures since the actor was last healthy.
@@ -131,6 +133,7 @@ impl<T, A> ActorBuilder<T, Restarting<A>> {
             Box::new(Restarts {
                 on: RestartOn::Panic,
                 discard: |failed| drop(failed.actor.take()),
+                last_earlier_child: 0,
                 backoff: Backoff::new(FIRST_DELAY, MAX_DELAY),
                 limit: None,
                 failures: 0,

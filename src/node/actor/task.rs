@@ -132,7 +132,12 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
 
     /// Returns whether the current message is from a timer, a pipe, this actor or a descendant.
     fn is_own_message(&self) -> bool {
-        matches!(self.tick, Tick::Taken | Tick::Panicked) || self.context.is_sender_own()
+        self.is_tick() || self.context.is_sender_own()
+    }
+
+    /// Returns whether the current message is from a timer or a pipe.
+    fn is_tick(&self) -> bool {
+        matches!(self.tick, Tick::Taken | Tick::Panicked)
     }
 
     /// Decides whether a timer or a pipe comes next. Returns whether one of them has panicked.
@@ -186,7 +191,12 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
             return self.pop_while_paused(message);
         }
         let envelope = self.inbox.pop(message)?;
-        if envelope.is_paused() || !envelope.is_clear(&self.shedding) {
+        let needs_screening = if envelope.reply.is_some() {
+            envelope.is_paused() || !envelope.is_clear(&self.shedding)
+        } else {
+            ended_incarnation(&envelope).is_some()
+        };
+        if needs_screening {
             return Some(self.screen(envelope, message));
         }
         Some(envelope)
@@ -218,8 +228,11 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     }
 
     /// Moves the message of `delivery` into `message` and returns its envelope, unless the message
-    /// is an ask that is skipped or shed.
+    /// is an ask that is skipped or shed, or an outdated notice.
     fn admit(&mut self, mut delivery: Delivery<T>, message: &mut Option<T>) -> Envelope {
+        if self.is_about_earlier_child(&delivery.envelope) {
+            return Envelope::default();
+        }
         let Context { core, path, .. } = &self.context;
         match delivery.envelope.judge(&mut self.shedding, core.settings.inbound.shed_asks) {
             Verdict::Run => {
@@ -233,6 +246,14 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
             }
         }
         Envelope::default()
+    }
+
+    /// Returns whether a message reports the end of a child from before the last restart.
+    fn is_about_earlier_child(&self, envelope: &Envelope) -> bool {
+        let Some(restarts) = &self.restarts else { return false };
+        let parent = || envelope.sender.as_ref()?.parent();
+        ended_incarnation(envelope).is_some_and(|ended| ended <= restarts.last_earlier_child)
+            && parent().is_some_and(|parent| parent == self.context.path)
     }
 
     /// Waits for more messages from the mailbox, or until a paused message may be handled.
@@ -271,6 +292,12 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
             || self.control.is_stop_requested.load(Ordering::Acquire)
             || self.context.core.tasks.is_interrupted()
     }
+}
+
+/// Returns the incarnation that has ended, if the message is the notice of a watch.
+#[inline(always)]
+fn ended_incarnation(envelope: &Envelope) -> Option<u64> {
+    envelope.source.as_ref()?.ended
 }
 
 async fn refill_mailbox<T>(inbox: &mut Inbox<T>, control: &Control) -> Refill {

@@ -393,8 +393,7 @@ impl Directory {
 
     /// Returns whether the calling task runs the built-in actor at a local path.
     pub(crate) fn is_run_by_caller(&self, local: &str) -> bool {
-        let runner = self.entries.view(local, |_, entry| entry.registered.task.get().copied());
-        runner.flatten().is_some_and(|runner| Some(runner) == task::try_id())
+        self.entries.view(local, |_, entry| entry.registered.is_run_by_caller()).unwrap_or(false)
     }
 
     /// Returns how many times the actor at a local path has fetched messages from its mailbox.
@@ -494,6 +493,11 @@ impl RegistrationState {
             allowed_peers,
             task: OnceLock::new(),
         }
+    }
+
+    /// Returns whether the calling task runs the built-in actor of this registration.
+    pub(crate) fn is_run_by_caller(&self) -> bool {
+        self.task.get().is_some_and(|runner| Some(*runner) == task::try_id())
     }
 
     /// Records the calling task as the task that runs the actor.

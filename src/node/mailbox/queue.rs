@@ -15,6 +15,7 @@
 //! Encoded messages stay in their frames, so that many messages can be copied at once.
 
 use std::collections::VecDeque;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -235,7 +236,11 @@ impl<T> MessageQueue<T> {
     /// Removes the first message without decoding, and returns the envelope.
     pub(crate) fn pop_undecoded(&mut self) -> Option<Envelope> {
         let first = match self.take_first()? {
-            Popped::Decoded(delivery) => delivery.envelope,
+            Popped::Decoded(delivery) => {
+                // A destructor that panics must not keep the other messages from being reported.
+                drop(catch_unwind(AssertUnwindSafe(|| drop(delivery.message))));
+                delivery.envelope
+            }
             Popped::Encoded(decoder, range) => {
                 let source = Some(Arc::clone(&decoder.source));
                 Envelope { bytes: range.len(), source, ..Envelope::default() }
@@ -379,7 +384,7 @@ mod tests {
             node.core().directory.insert(&path.parse().unwrap(), Vec::new(), None, None).unwrap().0;
         let origin = TellOrigin::new(&node.core().observers, node.core().peers.local());
         let decode = NUMBER.decoder::<Number>().unwrap();
-        let source = TellSource { codec: &NUMBER, registered, origin, original: None };
+        let source = TellSource { codec: &NUMBER, registered, origin, original: None, ended: None };
         Arc::new(LazyDecoder::new(
             Decoder { from_bytes: decode, check: None },
             |number: Number| number,

@@ -42,6 +42,8 @@ pub(crate) struct TellSource {
     pub(crate) origin: TellOrigin,
     /// The sender's encoding of a single message that this build has not read completely.
     pub(crate) original: Option<Arc<Original>>,
+    /// The incarnation that has ended, if the route carries the notice of a watch.
+    pub(crate) ended: Option<u64>,
 }
 
 /// The sending peer of a route, used to report tells that are rejected after being read.

@@ -23,6 +23,11 @@ pub(crate) fn poll_catching(
     }
 }
 
+/// Drops a value of the application. The panic hook reports a destructor that panics.
+pub(crate) fn discard<T>(value: T) {
+    drop(catch_unwind(AssertUnwindSafe(|| drop(value))));
+}
+
 /// Runs a call into the application, and returns `None` if the call panics.
 pub(crate) async fn unless_it_panics<T>(call: impl Future<Output = T>) -> Option<T> {
     let mut output = None;

@@ -46,7 +46,8 @@ impl Recipient {
     ) -> (Receipt, Result<Box<dyn PendingMessage>, Rejected>) {
         let Self { route, codec, registered } = self;
         let origin = TellOrigin::new(&core.observers, core.peers.local());
-        let source = Arc::new(TellSource { codec, registered, origin, original: None });
+        let ended = terminated.incarnation;
+        let source = Arc::new(TellSource { codec, registered, origin, original: None, ended });
         let envelope = Envelope {
             sender: Some(Arc::new(terminated.path.clone())),
             source: Some(Arc::clone(&source)),

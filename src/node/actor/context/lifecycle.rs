@@ -5,7 +5,7 @@ use std::pin::pin;
 #[cfg(any(feature = "entities", feature = "store"))]
 use std::sync::Arc;
 
-use super::Context;
+use super::{Context, MessageKind};
 use crate::event::Reason;
 use crate::node::actor::Actor;
 use crate::node::actor::restart::RestartOn;
@@ -58,6 +58,7 @@ impl Context {
 
     fn load_envelope(&mut self, envelope: Envelope) {
         self.is_bare = envelope.is_bare();
+        self.kind = if envelope.reply.is_some() { MessageKind::Awaited } else { MessageKind::Tell };
         #[cfg(feature = "otel")]
         {
             self.trace = envelope.trace;

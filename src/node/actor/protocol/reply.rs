@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 
 use crate::codec::RemoteMessage;
 use crate::node::actor::Context;
+use crate::node::actor::context::MessageKind;
 use crate::node::error::{AskError, TellError};
 use crate::node::peer::reply_to::ReplyTo;
 use crate::node::typed_ref::{Handles, TypedRef};
@@ -206,6 +207,9 @@ impl<R: RemoteMessage> Reply<R> {
 impl LaterRow {
     /// Moves the caller of the current message from the context into a handle.
     pub fn begin<R>(cx: &mut Context) -> (Self, Reply<R>) {
+        if cx.is_ask() {
+            cx.kind = MessageKind::LaterAsk;
+        }
         let caller = cx.take_reply().map(|caller| Arc::new(Mutex::new(Some(caller))));
         let actor = cx.path().clone();
         let sender = cx.sender().cloned();

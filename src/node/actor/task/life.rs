@@ -11,6 +11,7 @@ use tokio::time::sleep;
 use super::{Task, Tick};
 use crate::event::{NodeEvent, Reason};
 use crate::node::actor::Actor;
+use crate::node::actor::context::MessageKind;
 use crate::node::actor::handle::Control;
 use crate::node::actor::restart::{FIRST_DELAY, FailedIn};
 use crate::node::mailbox::Envelope;
@@ -18,7 +19,7 @@ use crate::node::mailbox::directory::{Directory, MessageOrigin};
 use crate::node::mailbox::services::Turnover;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::schedule::cancellation::cancelled;
-use crate::node::schedule::panics::panics;
+use crate::node::schedule::panics::{discard, panics};
 
 impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     pub(in crate::node::actor) async fn run(mut self) {
@@ -34,23 +35,29 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
             return self.shut_down();
         }
         let has_panicked = {
-            let living = pin!(self.live());
-            let living = pin!(panics(living));
-            let interrupted = cancelled(&control.interrupted);
-            // An actor that is interrupted before its first poll never starts.
-            let may_start = !control.interrupted.is_cancelled();
-            tokio::select! { biased;
-                has_panicked = gate.guard(|| control.pass.get(), living), if may_start => {
-                    Some(has_panicked)
+            let mut life = pin!(Some(self.live()));
+            let has_panicked = {
+                let Some(living) = life.as_mut().as_pin_mut() else { unreachable!("just set") };
+                let living = pin!(panics(living));
+                let interrupted = cancelled(&control.interrupted);
+                // An actor that is interrupted before its first poll never starts.
+                let may_start = !control.interrupted.is_cancelled();
+                tokio::select! { biased;
+                    has_panicked = gate.guard(|| control.pass.get(), living), if may_start => {
+                        Some(has_panicked)
+                    }
+                    () = interrupted => None,
                 }
-                () = interrupted => None,
-            }
+            };
+            // An interrupted handler still owns its message, whose destructor may panic.
+            drop(catch_unwind(AssertUnwindSafe(|| life.set(None))));
+            has_panicked
         };
         match has_panicked {
             // A handler can panic before it returns its future.
             Some(true) => {
-                self.is_handling = false;
-                self.report_panic();
+                let is_in_handler = std::mem::take(&mut self.is_handling);
+                self.report_panic(is_in_handler);
                 self.end_after_failure(true);
             }
             Some(false) => {}
@@ -76,9 +83,12 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
                 failed_in = if is_own { FailedIn::OwnMessage } else { FailedIn::OtherMessage };
             }
             if has_panicked {
-                self.report_panic();
+                self.report_panic(failed_in != FailedIn::Start);
             } else if !self.context.has_failed {
                 break;
+            }
+            if let (Some(restarts), Some(last)) = (&mut self.restarts, self.context.last_child()) {
+                restarts.last_earlier_child = last;
             }
             self.end_dependents().await;
             if !Box::pin(self.restart(failed_in)).await {
@@ -125,12 +135,14 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     }
 
     #[cold]
-    fn report_panic(&mut self) {
+    fn report_panic(&mut self, is_in_handler: bool) {
         self.context.mark_failed();
         if let Some(reply_to) = self.context.reply.take() {
             reply_to.fail(Reason::Panicked);
         }
-        self.reject_current(Reason::Panicked, "the actor panicked while handling this message");
+        if is_in_handler {
+            self.reject_current(Reason::Panicked, "the actor panicked while handling this message");
+        }
     }
 
     fn end_after_failure(&self, has_panicked: bool) {
@@ -158,6 +170,9 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
             self.context.core.observers.publish_event(NodeEvent::ActorPanicked { path });
         }
         if self.is_handling {
+            if self.context.kind == MessageKind::LaterAsk && self.context.reply.is_none() {
+                self.context.report_interrupted();
+            }
             self.context.fail_interrupted();
         }
         if self.is_handling || self.context.is_unhandled {
@@ -171,10 +186,11 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         }
         let mut remaining = self.inbox.close();
         for paused in self.paused.drain() {
+            discard(paused.message);
             paused.envelope.reject(Reason::ActorStopped);
         }
         while let Some(envelope) = remaining.pop_undecoded() {
-            if envelope.is_bare() {
+            if envelope.source.is_none() && envelope.reply.is_none() {
                 // A local message has no route that could report it.
                 let detail = "the actor stopped before receiving this message";
                 self.context.report_lost(Reason::ActorStopped, detail);
@@ -189,6 +205,9 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         if let Some(source) = source {
             let error = DeliverError { reason, detail: Some(detail.to_owned()) };
             source.reject(error, Envelope::default());
+        } else if self.context.kind == MessageKind::Tell && !self.is_tick() {
+            // A local message has no route that could report it.
+            self.context.report_lost(reason, detail);
         }
     }
 }

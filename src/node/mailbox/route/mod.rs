@@ -249,7 +249,7 @@ impl<M: RemoteMessage, T: Send + 'static, F: Convert<M, T>> Acceptor for InboxAc
     ) -> Option<Box<dyn Route>> {
         let registered = Arc::clone(registered);
         let origin = TellOrigin::new(observers, peer);
-        let source = TellSource { codec, registered, origin, original: None };
+        let source = TellSource { codec, registered, origin, original: None, ended: None };
         Some(Box::new(EncodedRoute::new(&self.inbox, source, self.convert.clone())?))
     }
 
@@ -371,7 +371,7 @@ impl<M: 'static, T: Send + 'static, F: Convert<M, T>> Route for TypedRoute<M, T,
 fn with_original(source: &TellSource, original: Option<Arc<Original>>) -> Arc<TellSource> {
     let TellSource { codec, registered, origin, .. } = source;
     let (registered, origin) = (Arc::clone(registered), origin.clone());
-    Arc::new(TellSource { codec, registered, origin, original })
+    Arc::new(TellSource { codec, registered, origin, original, ended: None })
 }
 
 impl<M: 'static, T: Send + 'static, F: Convert<M, T>> TypedRoute<M, T, F> {
@@ -421,7 +421,8 @@ impl<M: 'static, T: Send + 'static, F: Convert<M, T>> TypedRoute<M, T, F> {
     ) -> Self {
         let registered = Arc::clone(&self.registered);
         let origin = TellOrigin::new(observers, peer);
-        let source = TellSource { codec: self.codec, registered, origin, original: None };
+        let source =
+            TellSource { codec: self.codec, registered, origin, original: None, ended: None };
         Self { source: Some(Arc::new(source)), ..self }
     }
 

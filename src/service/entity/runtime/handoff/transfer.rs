@@ -246,6 +246,7 @@ impl EntityRuntime {
             original: None,
             registered: Arc::clone(self.registered.get()?),
             origin: TellOrigin::new(&core.observers, &peer),
+            ended: None,
         }))
     }
 
