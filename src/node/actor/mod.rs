@@ -40,7 +40,10 @@ pub use self::entity::EntityId;
 pub use self::fallible::{Fallible, TryActor};
 use self::handle::Control;
 pub use self::handle::LocalActor;
-pub use self::protocol::*;
+pub use self::protocol::{
+    Accepts, Call, EntityProtocol, HandlesLocal, HasState, LaterRow, Protocol, Reply, Responder,
+    SameReply, Served, ServedBy, Streams,
+};
 pub use self::restart::Restarting;
 use self::restart::Restarts;
 use self::task::{Task, Tick};
@@ -298,7 +301,12 @@ impl<T: Send + 'static, A: Actor<T>> ActorBuilder<T, A> {
             _stopped: stopped.drop_guard(),
             life,
         };
-        core.tasks.spawn_actor(task.run());
+        if task.kinship.is_some() {
+            let path = Arc::new(handle.path().clone());
+            core.tasks.spawn_actor(children::CHILD.scope(path, task.run()));
+        } else {
+            core.tasks.spawn_actor(task.run());
+        }
         Ok(handle)
     }
 }
