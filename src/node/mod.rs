@@ -51,7 +51,13 @@ use tokio::sync::oneshot;
 
 #[cfg(feature = "entities")]
 pub use self::actor::EntityId;
-pub use self::actor::*;
+#[doc(hidden)]
+pub use self::actor::{Accepts, LaterRow, Responder, SameReply};
+pub use self::actor::{
+    Actor, ActorBuilder, ActorFn, Call, Context, EffectError, EntityProtocol, Fallible,
+    HandlesLocal, HasState, LocalActor, Outcome, Protocol, Reply, ReplyError, Restarting, Served,
+    ServedBy, Streams, TryActor,
+};
 pub use self::ask::unanswered::UnansweredAsks;
 pub use self::builder::{NodeBuilder, SettingError, StartError, VariableError};
 pub use self::cluster::Cluster;
