@@ -28,6 +28,7 @@ use tokio::time::{sleep, timeout};
 use self::actors::{List, Load, Poke, Registry, Session, Sessions, TIMEOUT, Worker};
 use self::ledger::Ledger;
 
+/// Guarantee: actor-lifetimes.
 #[test]
 fn children_pipes_and_watches_end_with_their_actors_after_random_faults() {
     Seeds::from_environment(3).run("lifetimes", |seed| {
