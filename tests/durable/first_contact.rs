@@ -118,7 +118,7 @@ async fn client_whose_seeds_are_down_says_so() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn local_member_receives_tells_once_the_node_stops_waiting_for_its_seeds() {
+async fn local_member_receives_tells_while_the_seeds_are_down() {
     let node = member(&InProcessNetwork::new(), 2).await;
     node.group("workers").tell_any(&1_u64).unwrap();
     let (sender, mut received) = mpsc::unbounded_channel();
@@ -129,10 +129,8 @@ async fn local_member_receives_tells_once_the_node_stops_waiting_for_its_seeds()
     node.spawn("/user/a", record).unwrap();
     node.group("workers").join("/user/a").unwrap();
     node.group("workers").tell_any(&2_u64).unwrap();
-    sleep(tellwire::Settings::default().association.give_up_after - SECOND).await;
-    assert!(received.is_empty());
     for number in [1, 2] {
-        assert_eq!(timeout(2 * SECOND, received.recv()).await, Ok(Some(number)));
+        assert_eq!(timeout(SECOND, received.recv()).await, Ok(Some(number)));
     }
 }
 

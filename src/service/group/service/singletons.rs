@@ -131,8 +131,10 @@ impl Groups {
     /// Returns the receivers of a buffered tell, or `None` if the tell has to wait.
     fn route(&self, core: &Arc<Core>, topic: &Topic, tell: &BufferedTell) -> Option<Receivers> {
         let is_starting = self.is_starting(core);
-        // A shutdown ends the wait of a node that has never joined, and must count its tells.
-        let has_given_up = core.is_stopping() && self.cluster.view().borrow().is_outside();
+        // A shutdown ends the wait of a member that has never joined, and must count its tells.
+        let is_member = self.catalog.is_none();
+        let has_given_up =
+            is_member && core.is_stopping() && self.cluster.view().borrow().is_outside();
         let is_known = FirstContact::missing(core).is_none() && !has_given_up;
         let select = |selector: &Selector| topic.view(selector, || self.view(topic, selector));
         let actor = |member: &Arc<GroupMember>| member.actor(core).ok().cloned();
