@@ -1,5 +1,6 @@
 //! The life of a built-in actor around its message loop: the start, the restarts and the end.
 
+use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
@@ -22,7 +23,16 @@ use crate::node::schedule::cancellation::cancelled;
 use crate::node::schedule::panics::{discard, panics};
 
 impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
-    pub(in crate::node::actor) async fn run(mut self) {
+    #[expect(clippy::manual_async_fn, reason = "an `async fn` would store the task twice")]
+    pub(in crate::node::actor) fn run(mut self) -> impl Future<Output = ()> + Send {
+        async move {
+            self.run_until_ended().await;
+            self.shut_down();
+        }
+    }
+
+    /// Runs the actor until it has stopped or is interrupted, and then ends its dependents.
+    async fn run_until_ended(&mut self) {
         self.control.registration.record_task();
         let control = Arc::clone(&self.control);
         let gate = Arc::clone(&self.context.core.gate);
@@ -32,7 +42,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
             None => false,
         };
         if is_obsolete {
-            return self.shut_down();
+            return;
         }
         let has_panicked = {
             let mut life = pin!(Some(self.live()));
@@ -65,7 +75,6 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         }
         // The interruption has reached the children too, even those that are suspended.
         self.end_dependents().await;
-        self.shut_down();
     }
 
     /// Runs the start hook, the messages and the stop hook, and starts over after each restart.
