@@ -37,7 +37,7 @@ remote_messages! {
     "stock.v1.SoldOut" => SoldOut,
 }
 
-tellwire::protocol! {
+protocol! {
     Stock, trait StockActor {
         add: Add => u32,             // replies with a u32
         take: Take => u32 | SoldOut, // replies with a u32, or refuses

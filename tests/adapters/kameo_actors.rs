@@ -303,7 +303,7 @@ async fn handler_error_on_tell_does_not_stop_kameo_actor() {
     let count = remote.ask::<_, Result<u32, String>>(&Count { at_most: 1 }, TIMEOUT);
     assert_eq!(with_timeout(count).await, Ok(Ok(1)));
     let other =
-        with_timeout(remote.ask::<_, Result<u32, u32>>(&Count { at_most: 1 }, TIMEOUT)).await;
+        with_timeout(remote.ask::<_, Result<i32, u32>>(&Count { at_most: 1 }, TIMEOUT)).await;
     assert!(matches!(other, Err(AskError::Reply(_))), "{other:?}");
 }
 

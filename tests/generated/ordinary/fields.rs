@@ -81,12 +81,12 @@ fn other_spellings_of_ordinary_values_pass_but_an_unknown_field_does_not() {
     let registry = CodecRegistry::from_tables(&[TABLE]).unwrap();
     let passes = |plan: &Value| {
         let json = format!(r#"{{ "plan": {plan}, "large": {} }}"#, u128::MAX);
-        registry.decode::<Account>("json:ordinary.v1.Account", json.as_bytes()).unwrap();
-        check("json:ordinary.v1.Account", &json)
+        let message = registry.decode::<Account>("json:ordinary.v1.Account", json.as_bytes());
+        (message.is_ok(), check("json:ordinary.v1.Account", &json))
     };
-    assert_eq!(passes(&plan), [true; 2]);
+    assert_eq!(passes(&plan), (true, [true; 2]));
     plan["remark"] = json!("renamed");
-    assert_eq!(passes(&plan), [false; 2]);
+    assert_eq!(passes(&plan), (false, [false; 2]));
 }
 
 #[test]
