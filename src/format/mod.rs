@@ -38,6 +38,7 @@ pub(crate) struct Decoded<M> {
 }
 
 /// Returns the format of an `M` that is encoded with the type's own codec.
+#[cfg(any(feature = "admin", feature = "entities", feature = "store"))]
 pub(crate) fn of<M: RemoteMessage>() -> &'static str {
     spellings::<M>()[0]
 }
@@ -60,6 +61,7 @@ fn spellings<M: RemoteMessage>() -> [&'static str; 3] {
 }
 
 /// Returns the format of an `M` that is encoded with `codec`.
+#[cfg(any(feature = "entities", feature = "store"))]
 pub(crate) fn with_codec<M: RemoteMessage>(codec: &str) -> String {
     [codec, ":", without_codec::<M>()].concat()
 }
@@ -71,6 +73,7 @@ pub(crate) fn sent_with_codec<M: RemoteMessage>(codec: &str) -> String {
 }
 
 /// Returns the format of `M` without the codec and its colon.
+#[cfg(any(feature = "entities", feature = "store"))]
 pub(crate) fn without_codec<M: RemoteMessage>() -> &'static str {
     of::<M>().split_once(':').unwrap_or_default().1
 }
