@@ -31,7 +31,7 @@ impl Context {
     ///
     /// # Errors
     ///
-    /// Returns [`RegisterError`] if one of the [limits](Self::serve#limits) is exceeded, or if an
+    /// Returns [`RegisterError`] if a limit of [`serve`](Self::serve) is exceeded, or if an
     /// actor that is not a child of this actor has the path.
     pub fn spawn<M, A>(&self, name: &str, actor: A) -> Result<LocalActor, RegisterError>
     where

@@ -32,7 +32,7 @@
 /// [`AskError::ActorFailed`](crate::node::AskError::ActorFailed) and the text of the error. For a
 /// tell, the node logs the error. An actor continues with its state, and an entity is rolled back.
 ///
-/// The type after `|` is a *refusal*, and implements [`Error`]. If the method returns an error of
+/// The type after `|` is a *refusal*, and implements `Error`. If the method returns an error of
 /// that type, the caller receives the value itself. A refusal rolls an entity back too, but is
 /// final: `ask_once` stores it, and a stored message is not retried.
 ///
