@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use tellwire::node::{Context, LocalActor};
-use tellwire::prelude::{ClusterEvent, ClusterUpdate};
-use tellwire::testkit::{Faults, Network, Simulation};
+use tellwire::testkit::Network;
 use tellwire::watch::Cause;
 use tellwire::{ActorPath, BoxError, Node, Settings, Terminated};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 const WAIT: Duration = Duration::from_secs(60);
 
@@ -167,8 +166,13 @@ async fn successor_on_another_thread_does_not_overtake_terminated() {
     assert_eq!(list(&node).await, successor.path().to_string());
 }
 
+#[cfg(feature = "simulation")]
 #[test]
 fn watch_ends_within_a_second_of_the_downing() {
+    use tellwire::prelude::{ClusterEvent, ClusterUpdate};
+    use tellwire::testkit::{Faults, Simulation};
+    use tokio::time::Instant;
+
     let simulation = Simulation::new(3, |node, _, _| {
         node.singleton("unused", |_| async |(): (), _: &mut Context| {}).start()?;
         node.spawn("/user/session", async |(): (), _: &mut Context| {})?;
