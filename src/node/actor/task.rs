@@ -132,7 +132,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
 
     /// Returns whether the current message is from a timer, a pipe, this actor or a descendant.
     fn is_own_message(&self) -> bool {
-        self.is_tick() || self.context.is_sender_own()
+        self.is_tick() || self.context.is_own_message
     }
 
     /// Returns whether the current message is from a timer or a pipe.
@@ -194,7 +194,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         let needs_screening = if envelope.reply.is_some() {
             envelope.is_paused() || !envelope.is_clear(&self.shedding)
         } else {
-            ended_incarnation(&envelope).is_some()
+            envelope.is_notice()
         };
         if needs_screening {
             return Some(self.screen(envelope, message));
@@ -230,7 +230,8 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     /// Moves the message of `delivery` into `message` and returns its envelope, unless the message
     /// is an ask that is skipped or shed, or an outdated notice.
     fn admit(&mut self, mut delivery: Delivery<T>, message: &mut Option<T>) -> Envelope {
-        if self.is_about_earlier_child(&delivery.envelope) {
+        if delivery.envelope.is_outdated_notice() || self.is_about_earlier_child(&delivery.envelope)
+        {
             return Envelope::default();
         }
         let Context { core, path, .. } = &self.context;
@@ -295,9 +296,8 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
 }
 
 /// Returns the incarnation that has ended, if the message is the notice of a watch.
-#[inline(always)]
 fn ended_incarnation(envelope: &Envelope) -> Option<u64> {
-    envelope.source.as_ref()?.ended
+    envelope.source.as_ref()?.ended.as_ref()?.incarnation
 }
 
 async fn refill_mailbox<T>(inbox: &mut Inbox<T>, control: &Control) -> Refill {

@@ -168,7 +168,8 @@ impl<M: Send + 'static> Mailbox<M> for MailboxSender<M> {
         if queue.is_closed {
             return Err(Refused::Gone(delivery));
         }
-        if !self.0.has_capacity(&queue) {
+        // Notices are bounded by the watches that the actor itself has started.
+        if !self.0.has_capacity(&queue) && !delivery.envelope.is_notice() {
             return Err(Refused::Full(delivery));
         }
         let was_empty = queue.messages.is_empty();
@@ -387,7 +388,7 @@ mod tests {
         let (sender, mut inbox) = bounded_with_bytes(100, 1000);
         let sized = |bytes| {
             let mut delivery = delivery(0);
-            delivery.envelope.bytes = bytes;
+            delivery.envelope.set_bytes(bytes);
             delivery
         };
         let mut batch: VecDeque<_> = [400, 700, 1].map(sized).into();

@@ -171,7 +171,9 @@ pub struct Envelope {
     /// [`Reason::NoReply`].
     pub reply: Option<ReplyTo>,
     /// The size of the encoded message in bytes.
-    pub(crate) bytes: usize,
+    pub(crate) size: u32,
+    /// Whether the message is its receiver's own; see [`lineage`](crate::node::lineage).
+    pub(crate) is_own: bool,
     /// The route of a message that is queued in decoded form. Used to reject the message if the
     /// actor stops before handling the message.
     pub(crate) source: Option<Arc<TellSource>>,
@@ -209,6 +211,26 @@ impl<M> Delivery<M> {
 }
 
 impl Envelope {
+    /// Creates a bare envelope for a message of `bytes` encoded bytes.
+    #[inline]
+    pub(crate) fn sized(bytes: usize) -> Self {
+        let mut envelope = Self::default();
+        envelope.set_bytes(bytes);
+        envelope
+    }
+
+    /// Returns the size of the encoded message.
+    #[inline]
+    pub(crate) fn bytes(&self) -> usize {
+        self.size as usize
+    }
+
+    #[inline]
+    #[expect(clippy::cast_possible_truncation, reason = "the length of a frame is a `u32`")]
+    pub(crate) fn set_bytes(&mut self, bytes: usize) {
+        self.size = bytes as u32;
+    }
+
     /// Completes a message that was delivered without its envelope. The receiver cannot reply, so
     /// an ask ends without a reply.
     fn complete(self) {
@@ -221,6 +243,20 @@ impl Envelope {
     #[inline]
     pub(crate) fn is_cancelled(&self) -> bool {
         self.reply.as_ref().is_some_and(ReplyTo::is_cancelled)
+    }
+
+    /// Returns whether the message is the notice of a watch.
+    #[inline]
+    pub(crate) fn is_notice(&self) -> bool {
+        self.source.as_ref().is_some_and(|source| source.ended.is_some())
+    }
+
+    /// Returns whether the message is a notice that must be dropped. Any other notice ends its
+    /// watch, so call this method once, immediately before the handler.
+    #[inline]
+    pub(crate) fn is_outdated_notice(&self) -> bool {
+        let ending = self.source.as_ref().and_then(|source| source.ended.as_ref());
+        ending.is_some_and(|ending| !(ending.accept)())
     }
 
     /// Returns whether the message can start without [`judge`](Self::judge).
@@ -274,7 +310,11 @@ impl Envelope {
         if self.key.is_some() {
             return false;
         }
-        self.sender.is_none() && self.reply.is_none() && self.source.is_none() && !has_trace
+        self.sender.is_none()
+            && self.reply.is_none()
+            && self.source.is_none()
+            && !self.is_own
+            && !has_trace
     }
 }
 

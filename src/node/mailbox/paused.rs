@@ -63,10 +63,13 @@ impl<T> Paused<T> {
         if queue.is_none() && !must_wait(&delivery.envelope) {
             return Some(delivery);
         }
-        let bytes = delivery.envelope.bytes as u64;
+        let bytes = delivery.envelope.bytes() as u64;
         let Some(cost) =
             has_capacity(&peer).then(|| peer.recv_window().charge_paused(bytes)).flatten()
         else {
+            if delivery.envelope.is_notice() {
+                return Some(delivery);
+            }
             delivery.envelope.reject(Reason::MailboxFull);
             return None;
         };

@@ -42,8 +42,16 @@ pub(crate) struct TellSource {
     pub(crate) origin: TellOrigin,
     /// The sender's encoding of a single message that this build has not read completely.
     pub(crate) original: Option<Arc<Original>>,
-    /// The incarnation that has ended, if the route carries the notice of a watch.
-    pub(crate) ended: Option<u64>,
+    /// Present if the route carries the notice of a watch.
+    pub(crate) ended: Option<Box<Ending>>,
+}
+
+/// The link from a queued notice to its watch, which lasts until the watcher takes the notice.
+pub(crate) struct Ending {
+    /// The incarnation that has ended, if known.
+    pub(crate) incarnation: Option<u64>,
+    /// Ends the watch. Returns `false` if the watcher has cancelled or renewed the watch since.
+    pub(crate) accept: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 /// The sending peer of a route, used to report tells that are rejected after being read.

@@ -10,11 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tokio::sync::oneshot;
 
-pub(in crate::service) use super::notice::deliver_terminated;
-use super::outgoing::Watcher;
-use super::service::WatchService;
+pub(in crate::service) use super::held::HeldWatch;
+pub(in crate::service) use super::notice::Notice;
+use super::notice::{Position, Recipient};
 use super::{Target, Terminated, Watch, WatchError};
 use crate::node::Context;
 use crate::node::core::Core;
@@ -38,7 +37,7 @@ pub(in crate::service) trait WatchableEntity: fmt::Debug + Send + Sync {
 /// A registry of the watches that involve an entity, either as the watcher or as the target of an
 /// actor's watch.
 pub(in crate::service) trait EntityWatches: Send + Sync {
-    /// Starts a watch, unless the same watch already exists.
+    /// Starts a watch, or renews the watch if it exists.
     fn watch_for(&self, watcher: &Context, watch: Watch) -> Result<(), WatchError>;
     /// Cancels a watch.
     fn unwatch_for(&self, watcher: &Context, watch: Watch);
@@ -85,29 +84,14 @@ impl Watch {
         };
         (name, self.unreachable_timeout)
     }
+}
 
-    /// Starts the watch. If the target is an actor, its termination is reported after all messages
-    /// that the actor sent to the local `path`.
-    pub(in crate::service) fn start_at_path(
-        self,
-        path: &str,
-    ) -> Result<TerminationFuture, WatchError> {
-        let (actor, incarnation) = match self.target {
-            Target::Actor(actor, incarnation) => (actor, incarnation),
-            Target::Entity(entity) => return Ok(entity.terminated()),
-        };
-        let (sender, receiver) = oneshot::channel();
-        let watcher = Watcher::TaskAtPath { path: path.to_owned(), sender };
-        let guard = WatchService::of(actor.core())?.open_guarded(
-            &actor,
-            incarnation,
-            watcher,
-            self.unreachable_timeout,
-        )?;
-        Ok(Box::pin(async move {
-            let result = receiver.await.map_err(|_| WatchError::Stopped);
-            drop(guard);
-            result
-        }))
+impl Notice {
+    /// Delivers the notice to a local actor behind its queued messages, if the actor is still
+    /// registered.
+    pub(in crate::service) fn deliver(self, core: &Core, path: &str, registration: u64) {
+        if let Some(recipient) = Recipient::find(core, path, registration) {
+            recipient.deliver(core, self, Position::Back);
+        }
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Weak;
 
+use super::notice::Position;
 use super::pdu::WatchPdu;
 use super::service::WatchService;
 use crate::node::mailbox::{Delivery, Mailbox, Refused};
@@ -21,23 +22,16 @@ impl Mailbox<WatchPdu> for PduMailbox {
         while let Some(Delivery { message, envelope }) = batch.pop_front() {
             // The service always names its sender.
             if let Some((watches, from)) = watches.as_ref().zip(envelope.sender) {
-                watches.handle(message, &from);
+                watches.handle(message, &from, Position::Back);
             }
         }
     }
 
-    /// Handles a message at the front of an actor's backlog. An `Ended` keeps that position until
-    /// the watcher's mailbox has accepted the notice.
+    /// Handles a message at the front of an actor's backlog.
     fn try_deliver(&self, delivery: Delivery<WatchPdu>) -> Result<(), Refused<WatchPdu>> {
-        let Some((watches, from)) = self.0.upgrade().zip(delivery.envelope.sender.clone()) else {
-            return Ok(());
-        };
-        if let WatchPdu::Ended { number, cause } = delivery.message {
-            if watches.offer_notice(&from, number, cause).is_pending() {
-                return Err(Refused::Full(delivery));
-            }
+        if let Some((watches, from)) = self.0.upgrade().zip(delivery.envelope.sender) {
+            watches.handle(delivery.message, &from, Position::Front);
         }
-        watches.handle(delivery.message, &from);
         Ok(())
     }
 }

@@ -20,6 +20,8 @@
 mod barrier;
 #[cfg(feature = "entities")]
 pub(super) mod entity;
+#[cfg(feature = "entities")]
+mod held;
 mod incoming;
 mod mailbox;
 mod notice;
@@ -53,7 +55,7 @@ use crate::path::ActorPath;
 /// A watching actor must accept this message, for example with the row `ended(local): Terminated`
 /// of a [`protocol!`](crate::protocol). No peer can send the message.
 ///
-/// With `WhenFull::Refuse`, a full mailbox refuses the notification like any other message.
+/// A full mailbox accepts the notification too, even with `WhenFull::Refuse`.
 ///
 /// An actor on a node that was downed but is still running keeps running. Such an actor can send
 /// messages to a watcher that has already received this notification.
@@ -224,16 +226,20 @@ impl RemoteRef {
 }
 
 impl Context {
-    /// Subscribes this actor to the termination of another actor. Watching is idempotent.
+    /// Subscribes this actor to the termination of another actor.
     ///
     /// This actor receives a single [`Terminated`] message, after all messages that the watched
-    /// actor sent to this actor. A notification for an ordinary actor also precedes the messages
-    /// of the next actor at the same path, unless the link is down or the outbox is full when the
-    /// watched actor stops, or its path was [unregistered](crate::Node::unregister).
+    /// actor sent to this actor.
     ///
-    /// If paths are reused, watch a [`TypedPath`](crate::node::TypedPath). Each incarnation then
-    /// has its own watch, a watch on an earlier incarnation ends immediately, and
-    /// [`Terminated::is`] identifies the incarnation regardless of the order.
+    /// Watching a reference again renews the watch, which costs a round trip. The notification is
+    /// then about the actor that has the path at that time, and a notification about an earlier
+    /// actor is dropped, even if it is already queued. A registry can therefore watch a path upon
+    /// each claim, and remove the path upon `Terminated`. Constant renewals cannot suppress the
+    /// notification: it is delivered once several in a row have found no actor.
+    ///
+    /// To learn of the end of every actor at a path, watch a [`TypedPath`](crate::node::TypedPath).
+    /// Each incarnation then has its own watch, a watch on an earlier incarnation ends immediately,
+    /// and [`Terminated::is`] identifies the incarnation.
     ///
     /// # Errors
     /// Returns [`WatchError`] if the watch cannot be started, in which case no notification
@@ -256,7 +262,7 @@ impl Context {
         }
     }
 
-    /// Cancels a watch. This actor receives no [`Terminated`] for the watch afterwards, unless the
+    /// Cancels a watch. This actor receives no [`Terminated`] for the watch afterwards, even if the
     /// message is already queued.
     ///
     /// A watch on a `TypedPath` and a watch on a reference to the same path are separate watches.

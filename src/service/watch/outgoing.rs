@@ -1,10 +1,15 @@
 //! Outgoing watches: tracks the actors that this node watches, and derives terminations from link
 //! state and cluster membership.
+//!
+//! The watch of an actor or an entity lasts until the watcher takes the notice from its queue.
+//! Until then, watching the same path again *renews* the watch: the request is repeated under a new
+//! number, and only the answer to that request can end the watch. A notice is therefore never about
+//! an actor that was replaced before the latest call, whichever routes the messages have taken.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 
 use super::pdu::WatchPdu;
 use super::{Cause, Terminated};
@@ -15,7 +20,10 @@ use crate::path::ActorPath;
 /// The outgoing watches of this node.
 #[derive(Debug, Default)]
 pub(super) struct OutgoingWatches {
+    /// The watches, by the number of their first request.
     open: HashMap<u64, OutgoingWatch>,
+    /// The watch to which each later request belongs.
+    by_request: HashMap<u64, u64>,
     by_node: HashMap<Address, BTreeSet<u64>>,
     /// The watch numbers of local actors, by the watcher's registration and the target.
     by_actor: HashMap<u64, HashMap<WatchKey, u64>>,
@@ -38,6 +46,14 @@ pub(super) struct WatchKey {
 struct OutgoingWatch {
     target: WatchKey,
     watcher: Watcher,
+    /// The number of the latest request.
+    request: u64,
+    /// Present from a renewal until its confirmation.
+    renewal: Option<Renewal>,
+    /// Whether the watcher has called `watch` since the latest request was sent.
+    is_outdated: bool,
+    /// The cause in the notice that is on its way to the watcher.
+    ended: Option<Cause>,
     /// How long the watched node may be unreachable, if the node is not in this node's cluster.
     timeout: Duration,
     /// The registration number of the watched actor, if the watcher or its node has named it.
@@ -51,6 +67,16 @@ struct OutgoingWatch {
     unreachable_since: Option<Instant>,
 }
 
+/// The state of a watch before its renewal, which explains why the renewal may find no actor.
+#[derive(Debug, Clone, Copy)]
+struct Renewal {
+    /// The replaced request, while its answer may still arrive.
+    request: Option<u64>,
+    cause: Option<Cause>,
+    /// The number of notices that were dropped since an actor was last found.
+    dropped: u8,
+}
+
 /// The recipient of a termination notice.
 #[derive(Debug)]
 pub(super) enum Watcher {
@@ -58,6 +84,9 @@ pub(super) enum Watcher {
     Task(oneshot::Sender<Terminated>),
     /// The local actor with this path and registration.
     Actor { path: String, registration: u64 },
+    /// An entity of the kind at this local path.
+    #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities use it"))]
+    Entity { path: String, sender: mpsc::Sender<Terminated> },
     /// A task that is notified through this local path, and therefore after the messages sent to
     /// the path earlier.
     TaskAtPath { path: String, sender: oneshot::Sender<Terminated> },
@@ -87,8 +116,8 @@ pub(super) enum Step {
     Tell { node: Address, from: String, pdu: WatchPdu },
     /// Dial a node.
     Dial(Address),
-    /// Notify a watcher of a termination.
-    Notify(Watcher, Terminated),
+    /// Notify the watcher of the watch with this number.
+    Notify(u64, Watcher, Terminated),
 }
 
 /// The next action that a watch requires.
@@ -128,6 +157,10 @@ impl OutgoingWatches {
             OutgoingWatch {
                 target,
                 watcher,
+                request: self.last_number,
+                renewal: None,
+                is_outdated: false,
+                ended: None,
                 timeout,
                 registration,
                 node,
@@ -145,11 +178,39 @@ impl OutgoingWatches {
 
     /// Cancels a watch, and informs the watched node if the watch was already sent.
     pub(super) fn close(&mut self, number: u64, steps: &mut Vec<Step>) {
-        let Some(watch) = self.remove(number) else { return };
-        let Some(node) = watch.target.path.address().filter(|_| watch.sent_on.is_some()) else {
+        steps.extend(self.remove(number).and_then(|watch| watch.cancel_request()));
+    }
+
+    /// Applies a repeated `watch` call. The caller must reconcile the watch afterwards.
+    pub(super) fn renew(&mut self, number: u64, steps: &mut Vec<Step>) {
+        let Some(watch) = self.open.get_mut(&number) else { return };
+        if watch.target.incarnation.is_some() {
             return;
-        };
-        steps.push(Step::tell(node, watch.watcher.path(), WatchPdu::Unwatch { number }));
+        }
+        // At most two requests are unanswered, so that constant calls cannot outrun the answers.
+        let is_waiting = watch.renewal.is_some_and(|renewal| renewal.request.is_some());
+        if watch.ended.is_some() || watch.sent_on.is_some() && is_waiting {
+            watch.is_outdated = true;
+        } else if watch.sent_on.is_some() {
+            self.replace_request(number, steps);
+        }
+    }
+
+    /// Ends a watch whose notice the watcher is about to handle. Returns `false` if the notice must
+    /// be dropped, in which case the caller must reconcile the watch.
+    pub(super) fn accept(&mut self, number: u64, steps: &mut Vec<Step>) -> bool {
+        let Some(watch) = self.open.get(&number) else { return false };
+        if watch.is_outdated && watch.renewal.is_none_or(|it| it.dropped < MAX_DROPPED_NOTICES) {
+            self.replace_request(number, steps);
+            return false;
+        }
+        self.remove(number);
+        true
+    }
+
+    /// Returns the node of a watch's target.
+    pub(super) fn node_of(&self, number: u64) -> Option<Address> {
+        self.open.get(&number)?.target.path.address().cloned()
     }
 
     /// Cancels all watches held by a local actor that has terminated.
@@ -160,12 +221,27 @@ impl OutgoingWatches {
         }
     }
 
-    /// Records the watched node's confirmation, which names the registration being watched.
-    pub(super) fn confirm(&mut self, node: &Address, number: u64, registration: u64) {
-        let watch = self.open.get_mut(&number);
-        if let Some(watch) = watch.filter(|watch| watch.target.path.address() == Some(node)) {
-            (watch.registration, watch.unreachable_since) = (Some(registration), None);
+    /// Records the watched node's confirmation, which names the registration being watched. Returns
+    /// the number of the watch if the caller must reconcile the watch.
+    pub(super) fn confirm(
+        &mut self,
+        node: &Address,
+        request: u64,
+        registration: u64,
+        steps: &mut Vec<Step>,
+    ) -> Option<u64> {
+        let number = self.awaiting(node, request)?;
+        let watch = self.open.get_mut(&number).filter(|watch| watch.request == request)?;
+        watch.registration = Some(registration);
+        watch.unreachable_since = None;
+        if let Some(replaced) = watch.renewal.take().and_then(|renewal| renewal.request) {
+            self.by_request.remove(&replaced);
         }
+        if !watch.is_outdated {
+            return None;
+        }
+        self.replace_request(number, steps);
+        Some(number)
     }
 
     /// Handles a termination reported by `node`. The report is ignored unless the watched actor is
@@ -173,37 +249,17 @@ impl OutgoingWatches {
     pub(super) fn handle_ended(
         &mut self,
         node: &Address,
-        number: u64,
+        request: u64,
         cause: Cause,
         steps: &mut Vec<Step>,
     ) {
-        let watch = self.open.get(&number);
-        if watch.is_some_and(|watch| watch.target.path.address() == Some(node)) {
+        let Some(number) = self.awaiting(node, request) else { return };
+        let Some(watch) = self.open.get_mut(&number) else { return };
+        if watch.request == request {
             self.end(number, cause, steps);
+        } else if let Some(renewal) = watch.renewal.as_mut().filter(|_| cause != Cause::Unknown) {
+            renewal.cause.get_or_insert(cause);
         }
-    }
-
-    /// Returns the watcher and the notice for a termination reported by `node`, without ending the
-    /// watch.
-    pub(super) fn peek_ended(
-        &self,
-        node: &Address,
-        number: u64,
-        cause: Cause,
-    ) -> Option<(&Watcher, Terminated)> {
-        let watch = self.open.get(&number)?;
-        let is_on_node = watch.target.path.address() == Some(node);
-        is_on_node.then(|| (&watch.watcher, watch.terminated(cause)))
-    }
-
-    /// Returns whether a watch is open.
-    pub(super) fn contains(&self, number: u64) -> bool {
-        self.open.contains_key(&number)
-    }
-
-    /// Removes a watch that has ended, and whose watcher has been notified.
-    pub(super) fn forget(&mut self, number: u64) {
-        self.remove(number);
     }
 
     /// Ends the watches that were sent to an incarnation which another has replaced.
@@ -250,10 +306,11 @@ impl OutgoingWatches {
         peer: &PeerView,
         steps: &mut Vec<Step>,
     ) {
-        let Some(watch) = self.open.get_mut(&number) else { return };
+        let watch = self.open.get_mut(&number);
+        let Some(watch) = watch.filter(|watch| watch.ended.is_none()) else { return };
         match watch.next_action(now, peer, &self.gone) {
             Action::Nothing => {}
-            Action::Send => steps.push(watch.mark_sent(number, peer)),
+            Action::Send => steps.push(watch.mark_sent(peer)),
             // A single dial serves all watches on the node.
             Action::Dial if matches!(steps.last(), Some(Step::Dial(_))) => {}
             Action::Dial => steps.push(Step::Dial(peer.address.clone())),
@@ -273,15 +330,44 @@ impl OutgoingWatches {
         self.by_node.keys().cloned().collect()
     }
 
+    /// Returns the number of the watch that waits for an answer to `request` from `node`.
+    fn awaiting(&self, node: &Address, request: u64) -> Option<u64> {
+        let number = self.by_request.get(&request).copied().unwrap_or(request);
+        let watch = self.open.get(&number)?;
+        let is_awaited = watch.ended.is_none() && watch.requests().any(|known| known == request);
+        (is_awaited && watch.target.path.address() == Some(node)).then_some(number)
+    }
+
+    /// Prepares a new request for the actor that has the path now.
+    fn replace_request(&mut self, number: u64, steps: &mut Vec<Step>) {
+        let Some(watch) = self.open.get_mut(&number) else { return };
+        steps.extend(watch.cancel_request());
+        for request in watch.requests() {
+            self.by_request.remove(&request);
+        }
+        self.last_number += 1;
+        watch.restart(self.last_number);
+        for request in watch.requests() {
+            self.by_request.insert(request, number);
+        }
+    }
+
     fn end(&mut self, number: u64, cause: Cause, steps: &mut Vec<Step>) {
-        if let Some(watch) = self.remove(number) {
-            let terminated = watch.terminated(cause);
-            steps.push(Step::Notify(watch.watcher, terminated));
+        let watch = self.open.get_mut(&number);
+        let Some(watch) = watch.filter(|watch| watch.ended.is_none()) else { return };
+        let terminated = watch.terminated(cause);
+        watch.ended = Some(terminated.cause);
+        let queueing = watch.watcher.clone_if_queueing();
+        if let Some(watcher) = queueing.or_else(|| Some(self.remove(number)?.watcher)) {
+            steps.push(Step::Notify(number, watcher, terminated));
         }
     }
 
     fn remove(&mut self, number: u64) -> Option<OutgoingWatch> {
         let watch = self.open.remove(&number)?;
+        for request in watch.requests() {
+            self.by_request.remove(&request);
+        }
         if let Some(address) = watch.target.path.address() {
             let numbers = self.by_node.get_mut(address);
             if numbers.is_some_and(|numbers| numbers.remove(&number) && numbers.is_empty()) {
@@ -303,8 +389,41 @@ impl OutgoingWatches {
 
 impl OutgoingWatch {
     fn terminated(&self, cause: Cause) -> Terminated {
+        let is_about_actor = matches!(cause, Cause::Stopped | Cause::Panicked);
+        // A renewal that has found no actor reports the end of the previous actor.
+        let earlier = self.renewal.filter(|_| !is_about_actor).and_then(|renewal| renewal.cause);
+        let cause = earlier.unwrap_or(cause);
         let incarnation = self.target.incarnation.or(self.registration);
         Terminated { path: self.target.path.clone(), key: None, cause, incarnation }
+    }
+
+    /// Returns the numbers of the requests whose answers matter.
+    fn requests(&self) -> impl Iterator<Item = u64> + use<> {
+        let replaced = self.renewal.and_then(|renewal| renewal.request);
+        replaced.into_iter().chain([self.request])
+    }
+
+    /// Returns the message that cancels the latest request, if the watched node may still have it.
+    fn cancel_request(&self) -> Option<Step> {
+        let is_active = self.sent_on.is_some() && self.ended.is_none();
+        let node = self.target.path.address().filter(|_| is_active)?;
+        Some(Step::tell(node, self.watcher.path(), WatchPdu::Unwatch { number: self.request }))
+    }
+
+    /// Starts over with a new request. The timeout for an unreachable node keeps running.
+    fn restart(&mut self, request: u64) {
+        let earlier = self.renewal;
+        let ended = self.ended.take();
+        self.renewal = Some(Renewal {
+            request: ended.is_none().then_some(self.request),
+            cause: ended.or(earlier.and_then(|it| it.cause)),
+            dropped: earlier.map_or(0, |it| it.dropped) + u8::from(ended.is_some()),
+        });
+        self.request = request;
+        self.registration = None;
+        self.is_outdated = false;
+        self.sent_on = None;
+        self.node = None;
     }
 
     fn next_action(
@@ -337,11 +456,11 @@ impl OutgoingWatch {
         if is_timed_out && !peer.is_member { Action::End(Cause::Unreachable) } else { Action::Dial }
     }
 
-    fn mark_sent(&mut self, number: u64, peer: &PeerView) -> Step {
+    fn mark_sent(&mut self, peer: &PeerView) -> Step {
         (self.sent_on, self.node) = (peer.link, peer.node);
         let path = self.target.path.local().to_owned();
         let registration = self.registration;
-        let pdu = WatchPdu::Watch { number, path, registration };
+        let pdu = WatchPdu::Watch { number: self.request, path, registration };
         Step::tell(&peer.address, self.watcher.path(), pdu)
     }
 }
@@ -371,10 +490,29 @@ impl Watcher {
     fn path(&self) -> &str {
         match self {
             Self::Task(_) => SERVICE_PATH,
-            Self::Actor { path, .. } | Self::TaskAtPath { path, .. } => path,
+            Self::Actor { path, .. }
+            | Self::Entity { path, .. }
+            | Self::TaskAtPath { path, .. } => path,
+        }
+    }
+
+    /// Returns a copy of a watcher whose notice waits in a queue.
+    fn clone_if_queueing(&self) -> Option<Self> {
+        match self {
+            Self::Task(_) | Self::TaskAtPath { .. } => None,
+            Self::Actor { path, registration } => {
+                Some(Self::Actor { path: path.clone(), registration: *registration })
+            }
+            Self::Entity { path, sender } => {
+                Some(Self::Entity { path: path.clone(), sender: sender.clone() })
+            }
         }
     }
 }
+
+/// The number of times in a row that renewals may drop a notice without finding an actor. A watcher
+/// that calls `watch` with each message would otherwise never be notified.
+pub(super) const MAX_DROPPED_NOTICES: u8 = 8;
 
 /// The path of this service on each node.
 pub(super) const SERVICE_PATH: &str = "/system/watch";
@@ -431,7 +569,7 @@ mod tests {
             }
             Step::Tell { pdu, .. } => format!("{pdu:?}"),
             Step::Dial(_) => "dial".to_owned(),
-            Step::Notify(_, Terminated { cause, .. }) => format!("{cause:?}"),
+            Step::Notify(_, _, Terminated { cause, .. }) => format!("{cause:?}"),
         }
     }
 
@@ -442,7 +580,7 @@ mod tests {
         assert_eq!(fixture.link_up(1, 7), ["watch None"]);
         assert!(fixture.advance(100).is_empty());
         let address = fixture.peer.address.clone();
-        fixture.outgoing.confirm(&address, 1, 33);
+        fixture.outgoing.confirm(&address, 1, 33, &mut Vec::new());
         assert_eq!(fixture.link_down(), ["dial"]);
         assert_eq!(fixture.link_up(2, 7), ["watch Some(33)"]);
         let mut steps = Vec::new();
@@ -452,6 +590,7 @@ mod tests {
         fixture.outgoing.handle_ended(&address, 1, Cause::Stopped, &mut steps);
         fixture.outgoing.handle_ended(&address, 1, Cause::Stopped, &mut steps);
         assert_eq!(steps.iter().map(describe).collect::<Vec<_>>(), ["Stopped"]);
+        assert!(fixture.outgoing.accept(1, &mut steps));
         assert!(fixture.outgoing.open.is_empty() && fixture.outgoing.by_node.is_empty());
         assert!(fixture.outgoing.by_actor.is_empty());
     }
@@ -483,7 +622,7 @@ mod tests {
         fixture.outgoing.reset_timeouts();
         assert_eq!(fixture.advance(10), ["dial"]);
         fixture.link_up(2, 7);
-        fixture.outgoing.confirm(&fixture.peer.address, 1, 33);
+        fixture.outgoing.confirm(&fixture.peer.address, 1, 33, &mut Vec::new());
         fixture.advance(10);
         assert_eq!(fixture.link_down(), ["dial"]);
         assert_eq!(fixture.advance(10), ["Unreachable"]);

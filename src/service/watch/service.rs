@@ -7,7 +7,6 @@ use std::future::Future;
 use std::mem;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
-use std::task::Poll;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -16,7 +15,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use super::incoming::{IncomingWatches, RemoteWatcher};
 use super::mailbox::PduMailbox;
-use super::notice::{Recipient, TERMINATED_WIRE_NAME, deliver_terminated};
+use super::notice::{Notice, Position, Recipient, TERMINATED_WIRE_NAME};
 use super::outgoing::{OutgoingWatches, PeerView, SERVICE_PATH, Step, WatchKey, Watcher};
 use super::pdu::WatchPdu;
 use super::{Cause, Terminated, WatchError};
@@ -29,7 +28,7 @@ use crate::node::clock::now;
 use crate::node::cluster::{Cluster, ClusterUpdate, ClusterUpdates};
 use crate::node::core::Core;
 use crate::node::mailbox::directory::RegistrationState;
-use crate::node::mailbox::route::{Acceptor, Leftover, acceptor};
+use crate::node::mailbox::route::{Acceptor, acceptor};
 use crate::node::mailbox::services::Turnover;
 use crate::node::{Context, EventStream, Observed, RemoteRef, TellError};
 use crate::path::ActorPath;
@@ -142,7 +141,7 @@ impl WatchService {
         }
     }
 
-    /// Starts a watch for a local actor, unless the same watch already exists.
+    /// Starts a watch for a local actor, or renews the watch if it exists.
     pub(super) fn watch_for(
         self: &Arc<Self>,
         watcher: &Context,
@@ -153,7 +152,10 @@ impl WatchService {
         let path = watcher.path();
         let registration = watcher.registration();
         let key = WatchKey { path: actor.path().clone(), incarnation };
-        if self.tables.lock().outgoing.find(registration, &key).is_none() {
+        let existing = self.tables.lock().outgoing.find(registration, &key);
+        if let Some(number) = existing {
+            self.renew(number);
+        } else {
             let path = path.local().to_owned();
             self.open(actor, incarnation, Watcher::Actor { path, registration }, timeout)?;
         }
@@ -162,7 +164,7 @@ impl WatchService {
 
     /// Cancels a watch held by a local actor.
     pub(super) fn unwatch_for(
-        &self,
+        self: &Arc<Self>,
         watcher: &Context,
         actor: &RemoteRef,
         incarnation: Option<u64>,
@@ -221,7 +223,43 @@ impl WatchService {
         Ok(number)
     }
 
-    fn close(&self, number: u64) {
+    fn renew(self: &Arc<Self>, number: u64) {
+        self.update(Position::Back, |outgoing, steps| {
+            outgoing.renew(number, steps);
+            Some(number)
+        });
+    }
+
+    /// Ends a watch whose notice is about to be handled. Returns `false` if the notice is outdated.
+    fn accept(self: &Arc<Self>, number: u64) -> bool {
+        let mut is_current = false;
+        self.update(Position::Back, |outgoing, steps| {
+            is_current = outgoing.accept(number, steps);
+            Some(number)
+        });
+        is_current || self.tables.lock().is_stopped
+    }
+
+    /// Changes the outgoing watches, reconciles the watch that `change` returns, and performs the
+    /// resulting steps.
+    fn update(
+        self: &Arc<Self>,
+        position: Position,
+        change: impl FnOnce(&mut OutgoingWatches, &mut Vec<Step>) -> Option<u64>,
+    ) {
+        let Some(core) = self.core.upgrade() else { return };
+        let mut steps = Vec::new();
+        {
+            let outgoing = &mut self.tables.lock().outgoing;
+            let changed = change(outgoing, &mut steps);
+            if let Some((number, node)) = changed.zip(changed.and_then(|it| outgoing.node_of(it))) {
+                outgoing.reconcile_one(now(), number, &self.peer_view(&core, &node), &mut steps);
+            }
+        }
+        self.execute_at(&core, steps, position);
+    }
+
+    fn close(self: &Arc<Self>, number: u64) {
         let mut steps = Vec::new();
         self.tables.lock().outgoing.close(number, &mut steps);
         if let Some(core) = self.core.upgrade() {
@@ -231,7 +269,7 @@ impl WatchService {
 
     /// Handles a watch message from a node. `from` is the full path on whose behalf the message was
     /// sent.
-    pub(super) fn handle(self: &Arc<Self>, pdu: WatchPdu, from: &ActorPath) {
+    pub(super) fn handle(self: &Arc<Self>, pdu: WatchPdu, from: &ActorPath, position: Position) {
         let Some((core, node)) = self.core.upgrade().zip(from.address()) else { return };
         match pdu {
             WatchPdu::Watch { number, path, registration } => {
@@ -253,49 +291,15 @@ impl WatchService {
             }
             WatchPdu::Unwatch { number } => drop(self.tables.lock().incoming.remove(node, number)),
             WatchPdu::Watching { number, registration } => {
-                self.tables.lock().outgoing.confirm(node, number, registration);
+                self.update(position, |outgoing, steps| {
+                    outgoing.confirm(node, number, registration, steps)
+                });
             }
-            WatchPdu::Ended { number, cause } => {
-                let mut steps = Vec::new();
-                self.tables.lock().outgoing.handle_ended(node, number, cause, &mut steps);
-                self.execute(&core, steps);
-            }
+            WatchPdu::Ended { number, cause } => self.update(position, |outgoing, steps| {
+                outgoing.handle_ended(node, number, cause, steps);
+                None
+            }),
         }
-    }
-
-    /// Ends a watch of a local actor, and puts the notice into its mailbox, ahead of the backlog.
-    /// Returns `Pending` and leaves the watch open if the mailbox is full.
-    pub(super) fn offer_notice(&self, from: &ActorPath, number: u64, cause: Cause) -> Poll<()> {
-        let prepare = || {
-            let core = self.core.upgrade()?;
-            let tables = self.tables.lock();
-            let (watcher, terminated) =
-                tables.outgoing.peek_ended(from.address()?, number, cause)?;
-            let Watcher::Actor { path, registration } = watcher else { return None };
-            let recipient = Recipient::find(&core, path, *registration)?;
-            drop(tables);
-            let prepared = recipient.prepare(&core, terminated);
-            Some((core, prepared))
-        };
-        let Some((core, (receipt, prepared))) = prepare() else { return Poll::Ready(()) };
-        let outcome = {
-            // Offer under the lock. Otherwise the actor could handle the notice, and watch the same
-            // path again while this watch still exists.
-            let mut tables = self.tables.lock();
-            if !tables.outgoing.contains(number) {
-                return Poll::Ready(());
-            }
-            let outcome = prepared.map_err(Leftover::Rejected).and_then(|pending| pending.offer());
-            if !matches!(outcome, Err(Leftover::Backlogged(_))) {
-                tables.outgoing.forget(number);
-            }
-            outcome
-        };
-        if matches!(outcome, Err(Leftover::Backlogged(_))) {
-            return Poll::Pending;
-        }
-        receipt.settle(&core, outcome);
-        Poll::Ready(())
     }
 
     /// Registers an incoming watch on the actor at `path`.
@@ -364,6 +368,15 @@ impl WatchService {
                 let mut stopping = self.stopping.lock();
                 if let Some(other) = stopping.insert(registered.local().into(), actor) {
                     self.notify_watchers(&core, other);
+                }
+            }
+            Turnover::Disowned { parent, child, incarnation } => {
+                for incarnation in [Some(incarnation), None] {
+                    let key = WatchKey { path: child.clone(), incarnation };
+                    let number = self.tables.lock().outgoing.find(parent, &key);
+                    if let Some(number) = number {
+                        self.close(number);
+                    }
                 }
             }
             Turnover::Registered(path) => {
@@ -555,7 +568,11 @@ impl WatchService {
         peer
     }
 
-    fn execute(&self, core: &Arc<Core>, steps: Vec<Step>) {
+    fn execute(self: &Arc<Self>, core: &Arc<Core>, steps: Vec<Step>) {
+        self.execute_at(core, steps, Position::Back);
+    }
+
+    fn execute_at(self: &Arc<Self>, core: &Arc<Core>, steps: Vec<Step>, position: Position) {
         for step in steps {
             match step {
                 Step::Tell { node, from, pdu } => {
@@ -569,16 +586,35 @@ impl WatchService {
                         peer.request_dial();
                     }
                 }
-                // Sending fails only if the task has stopped waiting, in which case the task
-                // cancels its watch.
-                Step::Notify(
-                    Watcher::Task(sender) | Watcher::TaskAtPath { sender, .. },
-                    terminated,
-                ) => {
-                    drop(sender.send(terminated));
+                Step::Notify(number, watcher, terminated) => {
+                    self.notify(core, number, watcher, terminated, position);
                 }
-                Step::Notify(Watcher::Actor { path, registration }, terminated) => {
-                    deliver_terminated(core, &path, registration, terminated);
+            }
+        }
+    }
+
+    fn notify(
+        self: &Arc<Self>,
+        core: &Core,
+        number: u64,
+        watcher: Watcher,
+        terminated: Terminated,
+        position: Position,
+    ) {
+        // Sending fails only if a task has stopped waiting, in which case the task cancels its
+        // watch.
+        match watcher {
+            Watcher::Task(sender) | Watcher::TaskAtPath { sender, .. } => {
+                drop(sender.send(terminated));
+            }
+            Watcher::Entity { sender, .. } => drop(sender.try_send(terminated)),
+            Watcher::Actor { path, registration } => {
+                let watches = Arc::downgrade(self);
+                let accept = move || watches.upgrade().is_none_or(|it| it.accept(number));
+                let notice = Notice { terminated, accept: Box::new(accept) };
+                let recipient = Recipient::find(core, &path, registration);
+                if !recipient.is_some_and(|recipient| recipient.deliver(core, notice, position)) {
+                    self.close(number);
                 }
             }
         }
@@ -661,6 +697,19 @@ impl Drop for MonitorGuard {
         };
         // Drop the watches outside the lock, because dropping them wakes the waiting tasks.
         drop(outgoing);
+    }
+}
+
+#[cfg(feature = "entities")]
+impl WatchGuard {
+    /// Applies a repeated `watch` call.
+    pub(super) fn renew(&self) {
+        self.watches.renew(self.number);
+    }
+
+    /// Ends the watch before its notice is handled. Returns `false` if the notice is outdated.
+    pub(super) fn accept(&self) -> bool {
+        self.watches.accept(self.number)
     }
 }
 

@@ -28,6 +28,8 @@ enum WatcherMessage {
     Terminated(Terminated),
     WatchIncarnation(TypedPath<Session>),
     UnwatchIncarnation(TypedPath<Session>),
+    /// Keeps the watcher busy for a second.
+    Stall,
 }
 
 tellwire::protocol! { Session, trait SessionActor { ping: u8 } }
@@ -62,6 +64,7 @@ async fn record_and_watch(entries: &mut Vec<String>, message: WatcherMessage, cx
         WatcherMessage::WatchIncarnation(session) => cx.watch(&session).unwrap(),
         WatcherMessage::UnwatchIncarnation(session) => cx.unwatch(&session),
         WatcherMessage::Stop => cx.stop(),
+        WatcherMessage::Stall => sleep(Duration::from_secs(1)).await,
         WatcherMessage::Record(word) if !cx.is_ask() => entries.push(word),
         WatcherMessage::Record(_) => {}
         WatcherMessage::Terminated(terminated) => entries.push(describe(&terminated)),
@@ -122,6 +125,38 @@ async fn entity_is_notified_of_termination_once_after_last_message() {
         let entries = ask(&nodes[1], &key, WatcherMessage::Record(String::new())).await;
         assert_eq!((entries.len(), &*entries[100]), (101, "/user/talker: Stopped"), "{entries:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn entity_that_watches_a_successor_gets_no_notice_of_the_predecessor() {
+    let (network, _hosts) = start(1).await;
+    let node = network.node(0).unwrap();
+    let _host = host(&node);
+    let record = || WatcherMessage::Record(String::new());
+    let first = node.spawn_with("/user/a", (), idle).unwrap();
+    let watch_actor = || WatcherMessage::WatchActor(first.path().to_string());
+    let watch_entity = || WatcherMessage::WatchEntity("ada".to_owned());
+    ask(&node, "ada", record()).await;
+    ask(&node, "bob", watch_actor()).await;
+    ask(&node, "bob", watch_entity()).await;
+    for message in [WatcherMessage::Stall, watch_actor(), watch_entity()] {
+        node.entity("g", "bob").tell(&message).unwrap();
+    }
+    sleep(Duration::from_millis(100)).await;
+    first.stop();
+    ask(&node, "ada", WatcherMessage::Stop).await;
+    sleep(Duration::from_millis(100)).await;
+    let second = node.spawn_with("/user/a", (), idle).unwrap();
+    ask(&node, "ada", record()).await;
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(ask(&node, "bob", record()).await, [""; 0]);
+
+    second.stop();
+    sleep(Duration::from_secs(1)).await;
+    ask(&node, "ada", WatcherMessage::Stop).await;
+    sleep(Duration::from_secs(5)).await;
+    let notices = ask(&node, "bob", record()).await;
+    assert_eq!(notices, ["/user/a: Stopped", "/entity/g ada: Stopped"]);
 }
 
 /// Guarantee: watch-handoff.

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 
 use super::service::{KindRegistry, entity_ref};
 use crate::deterministic::HashMap;
@@ -15,7 +14,7 @@ use crate::node::{Context, RemoteRef};
 use crate::service::entity::routing::reference::EntityRef;
 use crate::service::entity::runtime::EntityRuntime;
 use crate::service::entity::runtime::watch_list::{Targets, Watchlist};
-use crate::service::watch::entity::{EntityWatches, TargetName, deliver_terminated};
+use crate::service::watch::entity::{EntityWatches, Notice, TargetName};
 use crate::service::watch::{Watch, WatchError};
 
 /// The watch lists of the actors that watch entities, by registration number.
@@ -25,8 +24,7 @@ impl EntityWatches for Arc<KindRegistry> {
     fn watch_for(&self, watcher: &Context, watch: Watch) -> Result<(), WatchError> {
         let core = watcher.core();
         let Some(entity) = watcher.entity() else {
-            self.watch_for_actor(watcher, watch);
-            return Ok(());
+            return self.watch_for_actor(watcher, watch);
         };
         let runtime = self.kind(core, &entity.kind).and_then(|kind| kind.runtime());
         let runtime = runtime.ok_or(WatchError::Stopped)?;
@@ -58,32 +56,34 @@ pub(crate) fn unwatch(watcher: &Context, entity: &EntityRef) {
 
 impl KindRegistry {
     /// Starts a watch by an ordinary actor on an entity.
-    fn watch_for_actor(self: &Arc<Self>, watcher: &Context, watch: Watch) {
+    fn watch_for_actor(
+        self: &Arc<Self>,
+        watcher: &Context,
+        watch: Watch,
+    ) -> Result<(), WatchError> {
         let (watched, unreachable_after) = watch.target_name();
-        let cancel = CancellationToken::new();
         let actor = watcher.registration();
-        if !self.actor_watches.lock().entry(actor).or_default().add(
-            &watched,
-            unreachable_after,
-            &cancel,
-        ) {
-            return;
+        if self.actor_watches.lock().get(&actor).is_some_and(|list| list.renew(&watched)) {
+            return Ok(());
         }
-        let kinds = Arc::downgrade(self);
         let path = watcher.path().clone();
+        let (held, notices) = watch.hold(path.local())?;
+        self.actor_watches.lock().entry(actor).or_default().add(&watched, unreachable_after, held);
+        let kinds = Arc::downgrade(self);
         let core = Arc::clone(watcher.core());
         watcher.core().tasks.spawn(async move {
-            let Some(Ok(terminated)) = cancel.run_until_cancelled(watch.into_future()).await else {
-                return;
+            let deliver = |notice: Notice| {
+                notice.deliver(&core, path.local(), actor);
+                std::future::ready(())
             };
-            if let Some(kinds) = kinds.upgrade() {
-                let mut lists = kinds.actor_watches.lock();
-                if let Some(list) = lists.get_mut(&actor) {
-                    list.remove(&watched);
-                }
+            notices.forward(deliver).await;
+            let Some(kinds) = kinds.upgrade() else { return };
+            let mut lists = kinds.actor_watches.lock();
+            if let Some(list) = lists.get_mut(&actor) {
+                list.remove_ended(&watched);
             }
-            deliver_terminated(&core, path.local(), actor, terminated);
         });
+        Ok(())
     }
 
     /// Cancels the watches of an actor that has terminated.
@@ -94,7 +94,7 @@ impl KindRegistry {
     }
 }
 
-/// Starts a watch by an entity, unless the entity already watches the target.
+/// Starts a watch by an entity, or renews the watch if it exists.
 fn start_watch(
     core: &Arc<Core>,
     runtime: &Arc<EntityRuntime>,
@@ -103,30 +103,34 @@ fn start_watch(
     watch: Watch,
 ) -> Result<(), WatchError> {
     let (watched, unreachable_after) = watch.target_name();
-    let cancel = CancellationToken::new();
-    let mut is_new = false;
-    runtime
-        .with_watchlist(key, &mut |list| is_new = list.add(&watched, unreachable_after, &cancel));
-    if !is_new {
+    let mut exists = false;
+    runtime.with_watchlist(key, &mut |list| exists = list.renew(&watched));
+    if exists {
         return Ok(());
     }
-    let termination = watch.start_at_path(path).inspect_err(|_| {
-        runtime.with_watchlist(key, &mut |list| list.remove(&watched));
-    })?;
+    let (held, notices) = watch.hold(path)?;
+    let mut held = Some(held);
+    runtime.with_watchlist(key, &mut |list| {
+        if let Some(held) = held.take() {
+            list.add(&watched, unreachable_after, held);
+        }
+    });
     let runtime = Arc::clone(runtime);
     let key = Arc::clone(key);
     core.tasks.spawn(async move {
-        let notification = async {
-            let Ok(terminated) = termination.await else { return };
-            // The entity cannot be notified while its shard is in transit. If the handoff succeeds,
-            // the next owner takes over the watch.
-            while !runtime.notify_terminated(&key, &watched, &terminated) {
-                sleep(NOTIFY_RETRY_INTERVAL).await;
-            }
-        };
-        cancel.run_until_cancelled(notification).await;
+        notices.forward(|notice| notify(&runtime, &key, notice)).await;
+        runtime.with_watchlist(&key, &mut |list| list.remove_ended(&watched));
     });
     Ok(())
+}
+
+async fn notify(runtime: &EntityRuntime, key: &Arc<str>, mut notice: Notice) {
+    // The entity cannot be notified while its shard is in transit. If the handoff succeeds, the
+    // next owner takes over the watch.
+    while let Some(returned) = runtime.notify_terminated(key, notice) {
+        notice = returned;
+        sleep(NOTIFY_RETRY_INTERVAL).await;
+    }
 }
 
 /// Resumes the watches that have arrived in a shard transfer.

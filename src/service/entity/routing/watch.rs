@@ -25,7 +25,7 @@ impl EntityRef {
     /// started with `accept::<Terminated>()`. Clients cannot watch entities.
     ///
     /// An entity's watches move with its state. The watches are dropped when the state is lost, and
-    /// after a crash even if the state is persistent. Watching is idempotent, so watch again
+    /// after a crash even if the state is persistent. Watching twice is harmless, so watch again
     /// whenever the `number` in [`Context::entity`](crate::node::Context::entity) changes.
     pub fn watch(&self) -> Watch {
         Watch::from(self)

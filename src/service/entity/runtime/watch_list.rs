@@ -5,35 +5,40 @@
 
 use std::time::Duration;
 
-use tokio_util::sync::{CancellationToken, DropGuard};
-
 use crate::codec::{Bincode, Codec};
 use crate::deterministic::HashMap;
 use crate::node::Encoded;
-use crate::service::watch::entity::TargetName;
+use crate::service::watch::entity::{HeldWatch, TargetName};
 
-/// The watches of one entity or actor, each with a guard that cancels the watch when dropped.
+/// The watches of one entity or actor.
 #[derive(Debug, Default)]
-pub(crate) struct Watchlist(HashMap<TargetName, (Option<Duration>, DropGuard)>);
+pub(crate) struct Watchlist(HashMap<TargetName, (Option<Duration>, HeldWatch)>);
 
 /// The targets that an entity watches, each with the time for which the target's node may be
 /// unreachable.
 pub(crate) type Targets = Vec<(TargetName, Option<Duration>)>;
 
 impl Watchlist {
-    /// Adds a watch that lasts until `cancel` is cancelled. Returns `false` if the target is
-    /// already watched.
     pub(in crate::service) fn add(
         &mut self,
         watched: &TargetName,
         unreachable_after: Option<Duration>,
-        cancel: &CancellationToken,
-    ) -> bool {
-        let is_new = !self.0.contains_key(watched);
-        if is_new {
-            self.0.insert(watched.clone(), (unreachable_after, cancel.clone().drop_guard()));
+        watch: HeldWatch,
+    ) {
+        self.0.insert(watched.clone(), (unreachable_after, watch));
+    }
+
+    /// Renews the watch on a target. Returns `false` if the target is not watched.
+    pub(in crate::service) fn renew(&self, watched: &TargetName) -> bool {
+        let watch = self.0.get(watched).filter(|(_, watch)| !watch.has_ended());
+        watch.inspect(|(_, watch)| watch.renew()).is_some()
+    }
+
+    /// Removes the watch on a target, unless a new watch has replaced the one that has ended.
+    pub(in crate::service) fn remove_ended(&mut self, watched: &TargetName) {
+        if self.0.get(watched).is_some_and(|(_, watch)| watch.has_ended()) {
+            self.0.remove(watched);
         }
-        is_new
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -52,7 +57,10 @@ impl Watchlist {
     pub(crate) fn pack(&self) -> Encoded {
         let mut targets = Targets::new();
         let mut others = Targets::new();
-        for (watched, (unreachable_after, _)) in &self.0 {
+        for (watched, (unreachable_after, watch)) in &self.0 {
+            if watch.has_ended() {
+                continue;
+            }
             if let TargetName::Incarnation(path, incarnation) = watched {
                 let name = TargetName::Actor(path.clone());
                 targets.push((name.clone(), *unreachable_after));

@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
-use crate::node::{Envelope, ReplyTo};
+use crate::node::ReplyTo;
 use crate::service::entity::ids::{NOT_HERE, shard_of};
 use crate::service::entity::runtime::EntityRuntime;
 use crate::service::entity::runtime::dispatch::shard::Shard;
 use crate::service::entity::runtime::watch_list::Watchlist;
-use crate::service::watch::Terminated;
-use crate::service::watch::entity::TargetName;
+use crate::service::watch::entity::Notice;
 
 impl EntityRuntime {
     /// Replies to `asker` when an entity terminates, or immediately if the entity is not on this
@@ -35,29 +34,27 @@ impl EntityRuntime {
         }
     }
 
-    /// Notifies an entity that a watched actor has terminated. Returns `false` if the entity's
-    /// shard is not open on this node.
+    /// Queues a notice for an entity. Returns the notice if the entity's shard is not open on this
+    /// node.
     pub(in crate::service) fn notify_terminated(
         &self,
         key: &Arc<str>,
-        watched: &TargetName,
-        terminated: &Terminated,
-    ) -> bool {
+        notice: Notice,
+    ) -> Option<Notice> {
         let shard = shard_of(key, self.shard_count());
         // The watch may have been created on a node whose program accepts `Terminated`, although
         // this program does not.
-        let Some(wrap) = self.wrap_terminated.get() else { return true };
-        let mut guard = self.lock_shard(shard);
-        let Some(local) = guard.as_mut().filter(|local| !local.gate.is_closed()) else {
-            return false;
-        };
-        if let Some(list) = local.watches.get_mut(key) {
-            list.remove(watched);
+        let wrap = self.wrap_terminated.get()?;
+        let core = self.core.upgrade()?;
+        let registered = Arc::clone(self.registered.get()?);
+        let guard = self.lock_shard(shard);
+        if guard.as_ref().is_none_or(|local| local.gate.is_closed()) {
+            return Some(notice);
         }
-        let sender = Some(Arc::new(terminated.path.clone()));
-        let mut message = wrap(terminated.clone());
-        message.set_envelope(Envelope { sender, ..Envelope::default() });
+        let delivery = notice.into_delivery(&core, registered)?;
+        let mut message = wrap(delivery.message);
+        message.set_envelope(delivery.envelope);
         self.push_to(guard, shard, key, &mut *message);
-        true
+        None
     }
 }

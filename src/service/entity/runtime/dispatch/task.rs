@@ -267,6 +267,11 @@ impl Task {
     /// requeues the message.
     pub(crate) fn may_begin(&mut self, slot: &mut dyn AnySlot) -> bool {
         let Some(envelope) = slot.envelope() else { return false };
+        if envelope.is_outdated_notice() {
+            drop(slot.take_envelope());
+            slot.clear();
+            return false;
+        }
         let verdict = if envelope.is_clear(&self.shedding) {
             Verdict::Run
         } else {

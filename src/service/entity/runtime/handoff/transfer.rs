@@ -92,6 +92,10 @@ impl EntityRuntime {
         for (key, row) in &mut local.rows {
             let Some(active) = row.active() else { continue };
             active.queue.extract(left_behind, &local.queued_bytes, &mut |queued| {
+                // The watch moves instead of its notice, and the next owner repeats the request.
+                if queued.envelope().is_some_and(|envelope| envelope.is_notice()) {
+                    return false;
+                }
                 let unknown = TellError::UnknownToPeer { manifest: QueuedTell::MANIFEST };
                 match if accepts_queues { pack_tell(queued, to) } else { Err(unknown) } {
                     Ok(tell) => entries.push((key.to_string(), tell)),
@@ -232,9 +236,8 @@ impl EntityRuntime {
     fn envelope_of(&self, core: &Core, from: &Address, tell: &QueuedTell) -> Envelope {
         Envelope {
             sender: tell.sender.as_ref().and_then(|sender| sender.parse().ok()).map(Arc::new),
-            bytes: tell.payload.0.len(),
             source: self.source_of(core, from, tell),
-            ..Envelope::default()
+            ..Envelope::sized(tell.payload.0.len())
         }
     }
 
