@@ -39,6 +39,7 @@ tellwire::protocol! {
         output(local): Output,
         fragile(local): Fragile,
         never(later): () => (),
+        early(later): bool => (),
     }
 }
 
@@ -65,6 +66,16 @@ impl PipingActor for Piper {
 
     async fn never(&mut self, (): (), _held: Reply<()>, _: &mut Context) -> Result<(), BoxError> {
         pending().await
+    }
+
+    async fn early(
+        &mut self,
+        fails: bool,
+        reply: Reply<()>,
+        _: &mut Context,
+    ) -> Result<(), BoxError> {
+        reply.send(&())?;
+        if fails { resume_unwind(Box::new("planned")) } else { pending().await }
     }
 
     async fn on_stop(&mut self, cx: &mut Context) {
@@ -237,6 +248,16 @@ async fn interrupted_later_ask_is_reported() {
     });
     assert!(answer.is_err());
     assert_eq!(report.unhandled, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn answered_later_ask_is_no_dead_letter_after_a_panic_or_an_interruption() {
+    let (node, actor, _) = piper().await;
+    for fails in [true, false] {
+        assert_eq!(actor.ask(&fails, LONG).await, Ok(()));
+    }
+    node.shutdown(SECOND).await;
+    assert_eq!(node.stats().dead_letters_total(), 0);
 }
 
 #[cfg(feature = "entities")]

@@ -418,11 +418,9 @@ macro_rules! __protocol_row {
         handle [later] $replies:tt ($($handler:tt)*)
         ($actor:ident, $message:ident, $cx:ident, $responder:ident)
     ) => {{
-        let (row, reply) = $crate::node::LaterRow::begin($cx);
-        if let ::core::result::Result::Err(error) =
-            $($handler)*($actor, $message, reply, $cx).await
-        {
-            row.take_back($cx);
+        let (mut row, reply) = $crate::node::LaterRow::begin($cx);
+        let result = $($handler)*($actor, $message, reply, row.context()).await;
+        if let ::core::option::Option::Some(error) = row.end(result) {
             let result = ::core::result::Result::Err(error);
             $crate::__protocol_row!(respond $replies $responder, result, $cx);
         }

@@ -9,7 +9,6 @@ use parking_lot::Mutex;
 
 use crate::codec::RemoteMessage;
 use crate::node::actor::Context;
-use crate::node::actor::context::MessageKind;
 use crate::node::error::{AskError, TellError};
 use crate::node::peer::reply_to::ReplyTo;
 use crate::node::typed_ref::{Handles, TypedRef};
@@ -22,8 +21,8 @@ use crate::path::ActorPath;
 /// can be stored, or moved to another task. Dropping it fails the ask without waiting for the
 /// timeout.
 ///
-/// If the handler returns an error before the handle has been used, the caller receives that error
-/// or refusal, and the handle has no further effect.
+/// If the handler returns an error or panics before the handle has been used, the caller receives
+/// that failure or refusal, and the handle has no further effect.
 ///
 /// If the message is a tell, the handle discards the reply. A journal record counts as handled when
 /// the handle replies or forwards, and is delivered again if the handle fails or is dropped.
@@ -87,11 +86,16 @@ pub struct Reply<R> {
     reply_type: PhantomData<fn(R)>,
 }
 
-/// Keeps an ask open while the handler of a `later` row runs, so that the handler's error can still
-/// answer the ask after the [`Reply`] has been dropped.
+/// Keeps an ask open while the handler of a `later` row runs, even if the [`Reply`] is dropped.
+///
+/// Unless the handler succeeds, dropping the row returns an unanswered ask to the context. An error,
+/// a panic and an interruption then fail the ask as in any other row.
 #[doc(hidden)]
 #[derive(Debug)]
-pub struct LaterRow(Option<SharedCaller>);
+pub struct LaterRow<'a> {
+    caller: Option<SharedCaller>,
+    cx: &'a mut Context,
+}
 
 /// The requirement that a forwarded ask has the reply type `R`. It exists for its error message.
 #[doc(hidden)]
@@ -204,21 +208,35 @@ impl<R: RemoteMessage> Reply<R> {
     }
 }
 
-impl LaterRow {
+impl<'a> LaterRow<'a> {
     /// Moves the caller of the current message from the context into a handle.
-    pub fn begin<R>(cx: &mut Context) -> (Self, Reply<R>) {
-        if cx.is_ask() {
-            cx.kind = MessageKind::LaterAsk;
-        }
+    pub fn begin<R>(cx: &'a mut Context) -> (Self, Reply<R>) {
         let caller = cx.take_reply().map(|caller| Arc::new(Mutex::new(Some(caller))));
         let actor = cx.path().clone();
         let sender = cx.sender().cloned();
-        (Self(caller.clone()), Reply { caller, actor, sender, reply_type: PhantomData })
+        let reply = Reply { caller: caller.clone(), actor, sender, reply_type: PhantomData };
+        (Self { caller, cx }, reply)
     }
 
-    /// Returns the caller to the context after the handler's error, unless the handle was used.
-    pub fn take_back(self, cx: &mut Context) {
-        cx.reply = self.0.and_then(|caller| caller.lock().take());
+    /// Returns the context for the handler.
+    pub fn context(&mut self) -> &mut Context {
+        self.cx
+    }
+
+    /// Ends the row with the handler's result. After a success, only the handle can answer the ask.
+    pub fn end<E>(mut self, result: Result<(), E>) -> Option<E> {
+        if result.is_ok() {
+            self.caller = None;
+        }
+        result.err()
+    }
+}
+
+impl Drop for LaterRow<'_> {
+    fn drop(&mut self) {
+        if let Some(caller) = &self.caller {
+            self.cx.reply = caller.lock().take();
+        }
     }
 }
 
