@@ -17,6 +17,7 @@ pub(crate) mod fd_limit;
 pub(crate) mod gate;
 pub(crate) mod hooks;
 pub(crate) mod inbound;
+pub(crate) mod lineage;
 mod link;
 mod load_shedder;
 pub(crate) mod losses;
@@ -40,6 +41,7 @@ mod tasks;
 mod type_map;
 mod typed_path;
 mod typed_ref;
+mod unique_name;
 mod untyped;
 
 use std::fmt;

@@ -23,10 +23,6 @@ impl Node {
 impl Context {
     /// Returns a typed reference to the actor at `path`. This method does not open a connection.
     ///
-    /// A reference to this actor or to one of its ancestors names this actor as the sender, as
-    /// [`tell`](Self::tell) does, so that its messages do not reset the receiver's count of
-    /// restarts. Any other reference, and any reference in an entity, names no sender.
-    ///
     /// # Errors
     ///
     /// Returns the same errors as [`Node::resolve`].
@@ -40,9 +36,7 @@ impl Context {
     ///
     /// Returns the same errors as [`Node::resolve`].
     pub fn resolve_typed<A>(&self, path: impl IntoActorPath) -> Result<TypedRef<A>, ResolveError> {
-        let actor = self.resolve(path)?;
-        let is_own = self.is_own_or_ancestor(actor.path());
-        Ok(TypedRef::new(if is_own { actor.sent_by(self.path()) } else { actor }))
+        Ok(TypedRef::new(self.resolve(path)?))
     }
 
     /// Like [`tell`](Self::tell), but for a typed reference. This actor is the sender, and in the

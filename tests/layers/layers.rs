@@ -72,6 +72,7 @@ const LAYERS: &[(&str, u8)] = &[
 /// The layer of each module within `node/`. A module imports only from lower layers.
 const NODE_LAYERS: &[(&str, u8)] = &[
     ("clock", 0),
+    ("lineage", 0),
     ("type_map", 0),
     ("typed_path", 0),
     ("secrets", 0),

@@ -81,6 +81,8 @@ pub struct Context {
     /// all `None`.
     is_bare: bool,
     pub(super) kind: MessageKind,
+    /// Whether the actor, a descendant or one of their pipes has sent the current message.
+    pub(super) is_own_message: bool,
     pub(super) is_stopping: bool,
     /// Whether the current message was not handled, although the handler returned.
     pub(super) is_unhandled: bool,
@@ -110,8 +112,6 @@ pub(super) enum MessageKind {
     Tell,
     /// An ask, or the delivery of a service that waits for the outcome.
     Awaited,
-    /// An ask whose reply handle belongs to the handler of a `later` row.
-    LaterAsk,
 }
 
 /// The error returned when a reply cannot be sent.
@@ -151,6 +151,7 @@ impl Context {
             handling: None,
             is_bare: true,
             kind: MessageKind::Tell,
+            is_own_message: false,
             is_stopping: false,
             is_unhandled: false,
             restart_on: RestartOn::Nothing,

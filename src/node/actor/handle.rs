@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::children::Children;
 use crate::node::error::TellError;
 use crate::node::gate::{Pass, PassSlot};
+use crate::node::lineage::Lineage;
 use crate::node::mailbox::bounded::{MailboxSender, WeakMailbox};
 use crate::node::mailbox::directory::{MessageOrigin, RegistrationState};
 use crate::node::mailbox::{Delivery, Envelope, Mailbox, Refused};
@@ -114,9 +115,9 @@ impl LocalActor {
         }
     }
 
-    /// Names the caller as the sender if the message must count as one of the actor's own.
     fn delivery<T>(&self, message: T) -> Delivery<T> {
-        Delivery::new(message, Envelope { sender: self.own_caller(), ..Envelope::default() })
+        let is_own = Lineage::includes(&self.path);
+        Delivery::new(message, Envelope { is_own, ..Envelope::default() })
     }
 
     fn mailbox<T: Send + 'static>(&self) -> Result<MailboxSender<T>, TellError> {

@@ -4,6 +4,7 @@
 //! For more features, use your own actors, which only need to provide a
 //! [`Mailbox`](crate::node::Mailbox).
 
+pub(crate) mod attachments;
 mod children;
 mod context;
 pub(crate) mod effect_error;
@@ -260,6 +261,7 @@ impl<T: Send + 'static, A: Actor<T>> ActorBuilder<T, A> {
         let Self { core, decoders, restarts, parent, .. } = self;
         let mailbox = self.mailbox.into_weak();
         let path = self.path?;
+        let admission = parent.as_ref().map(Parent::admit).transpose()?;
         let predecessor = match &parent {
             Some(parent) => parent.make_room(&core, &path)?,
             None => None,
@@ -297,15 +299,14 @@ impl<T: Send + 'static, A: Actor<T>> ActorBuilder<T, A> {
             has_failures: false,
             restarts,
             control,
-            kinship: parent.map(|parent| Box::new(parent.adopt(&handle, predecessor))),
+            kinship: parent.as_ref().map(|parent| Box::new(parent.adopt(&handle, predecessor))),
             _stopped: stopped.drop_guard(),
             life,
         };
-        if task.kinship.is_some() {
-            let path = Arc::new(handle.path().clone());
-            core.tasks.spawn_actor(children::CHILD.scope(path, task.run()));
-        } else {
-            core.tasks.spawn_actor(task.run());
+        drop(admission);
+        match parent.and_then(|parent| parent.lineage) {
+            Some(lineage) => core.tasks.spawn_actor(lineage.scope(task.run())),
+            None => core.tasks.spawn_actor(task.run()),
         }
         Ok(handle)
     }

@@ -15,6 +15,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use super::handle::Control;
 use super::own::{OwnMessage, Value};
 use super::{Context, EffectError};
+use crate::node::lineage::Lineage;
 use crate::node::schedule::panics::{discard, unless_it_panics};
 
 /// The piped futures of an actor. The value exists until the last output has been handled.
@@ -53,10 +54,14 @@ impl Context {
             return Err(EffectError::TooManyPipes { limit });
         }
         let gate = Arc::clone(&core.gate);
-        core.tasks.spawn_in(&mut pipes.tasks, async move {
+        let task = async move {
             let output = unless_it_panics(gate.guard(|| control.pass.get(), future.as_mut())).await;
             output.map_or(OwnMessage::Panic, |output| OwnMessage::Value(Box::new(output) as Value))
-        });
+        };
+        match Lineage::current() {
+            Some(lineage) => core.tasks.spawn_in(&mut pipes.tasks, lineage.scope(task)),
+            None => core.tasks.spawn_in(&mut pipes.tasks, task),
+        }
         Ok(())
     }
 

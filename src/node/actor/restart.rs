@@ -52,7 +52,7 @@ pub(super) enum RestartOn {
 pub(super) enum FailedIn {
     /// The factory or the start hook.
     Start,
-    /// A timer, a pipe, or a tell from the actor or one of its descendants.
+    /// A timer, a pipe, or a message from the actor, a descendant or one of their pipes.
     OwnMessage,
     OtherMessage,
 }
@@ -64,6 +64,8 @@ pub(super) struct Restarts<A> {
     pub(super) discard: fn(&mut A),
     /// The highest registration number among the children of earlier starts, or 0.
     pub(super) last_earlier_child: u64,
+    /// Whether the actor is part of its task's [lineage](crate::node::lineage).
+    pub(super) is_in_lineage: bool,
     backoff: Backoff,
     limit: Option<u32>,
     /// The failures since the actor was last healthy.
@@ -112,7 +114,8 @@ impl<T, A> ActorBuilder<T, Restarting<A>> {
     /// Stops the actor if it fails again after `count` consecutive restarts. Its watchers then get
     /// `Cause::Panicked`. The count is reset when the actor handles a message from someone else
     /// without a failure, or runs for a minute without one. Timers, pipes, and tells from the actor
-    /// or its children do not reset the count.
+    /// or its children do not reset the count, whichever reference or group they are sent through.
+    /// The node tracks the origin of tells from the actor's first restart on.
     ///
     /// There is no limit by default, because a few bad messages from one peer would end the actor.
     pub fn max_restarts(mut self, count: u32) -> Self {
@@ -134,6 +137,7 @@ impl<T, A> ActorBuilder<T, Restarting<A>> {
                 on: RestartOn::Panic,
                 discard: |failed| drop(failed.actor.take()),
                 last_earlier_child: 0,
+                is_in_lineage: false,
                 backoff: Backoff::new(FIRST_DELAY, MAX_DELAY),
                 limit: None,
                 failures: 0,
@@ -201,9 +205,8 @@ const MAX_DELAY: Duration = Duration::from_secs(1);
 const MIN_DELAY: Duration = Duration::from_millis(1);
 /// The time without a failure after which earlier failures no longer count.
 const HEALTHY_RUN: Duration = Duration::from_secs(60);
-/// The number of consecutive failures after which every restart takes `MIN_DELAY`. A tell that
-/// names no sender may come from the actor's own start hook, and such a loop must not occupy a
-/// thread.
+/// The number of consecutive failures after which every restart takes `MIN_DELAY`. The start hook
+/// may provoke a bad message from another actor or task, and such a loop must not occupy a thread.
 const MAX_UNDELAYED: u32 = 1_000;
 /// The time within which a second restart raises a diagnostic.
 const REPEAT_WINDOW: Duration = Duration::from_secs(60);

@@ -18,6 +18,9 @@ use crate::wire::TextRef;
 pub(crate) struct Copies<'a> {
     pub(crate) peer: Arc<Peer>,
     pub(crate) sender: Option<Arc<ActorPath>>,
+    /// The publishing task's innermost failed actor, if the publisher is this node. The copies for
+    /// this actor and its ancestors are their own messages.
+    pub(crate) author: Option<&'a ActorPath>,
     /// The format and the payload of each form, in the peer's order of preference.
     pub(crate) forms: &'a [(&'a str, &'a [u8])],
 }
@@ -26,7 +29,7 @@ pub(crate) struct Copies<'a> {
 /// causes a dead letter.
 pub(crate) fn deliver<'a>(
     core: &Arc<Core>,
-    Copies { peer, sender, forms }: &Copies<'_>,
+    Copies { peer, sender, author, forms }: &Copies<'_>,
     targets: impl Iterator<Item = &'a str>,
 ) {
     let (node, names) = {
@@ -44,7 +47,9 @@ pub(crate) fn deliver<'a>(
         let known = forms.iter().find(|(wire_name, ..)| core.codec(target, wire_name).is_some());
         let Some((wire_name, payload, description)) = known.or(forms.first()) else { return };
         let tell = NamedTell { target, wire_name, payload };
-        let envelope = Envelope { sender: sender.clone(), ..Envelope::default() };
+        let below = author.and_then(|author| author.local().strip_prefix(target));
+        let is_own = below.is_some_and(|below| below.is_empty() || below.starts_with('/'));
+        let envelope = Envelope { sender: sender.clone(), is_own, ..Envelope::default() };
         let outcome = match peer.negotiation.mismatch(wire_name, description.as_ref()) {
             Some(mismatch) => Err(Rejected::new(mismatch, envelope)),
             None => {

@@ -14,6 +14,7 @@ use crate::frame::{FrameFault, deadline, reply_formats, reply_limit, trace};
 use crate::node::core::Core;
 use crate::node::inbound::descriptions::Descriptions;
 use crate::node::inbound::routes::RouteKey;
+use crate::node::lineage::OWN_PREFIX;
 use crate::node::mailbox::Envelope;
 use crate::node::mailbox::rejected::{Rejected, RejectedTell};
 use crate::node::mailbox::route::{AuthorizedRoute, ConvertingRoute, Route};
@@ -41,6 +42,14 @@ pub(super) struct LinkPeer {
     /// The deadline of the latest ask in the current read. Later asks with the same timeout share
     /// the deadline, which saves a clock read per ask.
     deadline: Option<Deadline>,
+}
+
+/// The sender that a frame names.
+#[derive(Default)]
+struct Sender {
+    path: Option<Arc<ActorPath>>,
+    /// Whether the frame is marked as its target's own message.
+    is_own: bool,
 }
 
 impl LinkPeer {
@@ -115,9 +124,9 @@ impl LinkPeer {
     /// Builds the envelope of a message, including the sender and the reply handle.
     #[inline(always)]
     pub(super) fn envelope(&mut self, header: &TellHeader<'_>) -> Result<Envelope, FrameFault> {
-        let sender = match header.sender {
+        let Sender { path: sender, is_own } = match header.sender {
             Some(sender) => self.sender(sender)?,
-            None => None,
+            None => Sender::default(),
         };
         let mut reply = header.correlation.map(|id| {
             let deadline = deadline(header.extensions).map(|wait| self.deadline(wait));
@@ -130,6 +139,7 @@ impl LinkPeer {
         Ok(Envelope {
             sender,
             reply,
+            is_own,
             trace: trace(header.extensions),
             #[cfg(feature = "entities")]
             key: crate::frame::key(header.extensions).map(Arc::from),
@@ -144,25 +154,28 @@ impl LinkPeer {
         }
     }
 
-    /// Returns the sender's path. Only the loopback may name a sender on another node; such a path
-    /// from a peer is ignored.
-    fn sender(&mut self, text: TextRef<'_>) -> Result<Option<Arc<ActorPath>>, FrameFault> {
+    /// Parses the sender. Only the loopback may name a sender on another node, or mark a message as
+    /// its target's own; such a sender from a peer is ignored.
+    fn sender(&mut self, text: TextRef<'_>) -> Result<Sender, FrameFault> {
         if let TextRef::Id(id) = text {
             if let Some(path) = self.senders.get(&id) {
-                return Ok(Some(Arc::clone(path)));
+                return Ok(Sender { path: Some(Arc::clone(path)), is_own: false });
             }
         }
-        let parsed = self.dictionary.resolve(text)?.parse::<ActorPath>().ok();
+        let name = self.dictionary.resolve(text)?;
+        let unmarked = name.strip_prefix(OWN_PREFIX).filter(|_| self.link.is_none());
+        let is_own = unmarked.is_some();
+        let parsed = unmarked.unwrap_or(name).parse::<ActorPath>().ok();
         let path = match parsed {
             Some(path) if path.is_local() => path.at(&self.peer.address).ok(),
             Some(path) if self.link.is_none() => Some(path),
             Some(_) | None => None,
         };
         let path = path.map(Arc::new);
-        if let (TextRef::Id(id), Some(path)) = (text, &path) {
+        if let (TextRef::Id(id), Some(path), false) = (text, &path, is_own) {
             self.senders.insert(id, Arc::clone(path));
         }
-        Ok(path)
+        Ok(Sender { path, is_own })
     }
 
     /// Adds the target and the wire name to a rejected message that arrived with dictionary ids.

@@ -26,6 +26,8 @@ struct InSink<'a> {
     delivery: &'a TellByName<'a>,
     /// The payload in this node's layouts, as the sink has received it.
     payload: &'a [u8],
+    /// Whether the tell is an own message of the actor to which it was sent.
+    is_own: bool,
     progress: Mutex<Progress<'a>>,
 }
 
@@ -55,7 +57,7 @@ pub(super) fn deliver_to_sink(
     #[cfg(feature = "otel")]
     let trace_parent = envelope.trace.parent().copied();
     let progress = Mutex::new(Progress { charges, trace: envelope.trace, delivered: None });
-    let arrival = InSink { delivery, payload: &payload, progress };
+    let arrival = InSink { delivery, payload: &payload, is_own: envelope.is_own, progress };
     let inbound = InboundTell {
         target,
         wire_name,
@@ -120,6 +122,7 @@ impl Arrival for InSink<'_> {
         let envelope = Envelope {
             sender,
             reply,
+            is_own: self.is_own && target == sent.target,
             trace: std::mem::take(&mut progress.trace),
             #[cfg(feature = "entities")]
             key: tell.key,

@@ -68,7 +68,7 @@ pub(super) fn decode_delivery<M, T>(
     mut envelope: Envelope,
     consume: impl FnOnce(Delivery<T>),
 ) -> Result<(), Rejected> {
-    envelope.bytes = payload.len();
+    envelope.set_bytes(payload.len());
     let envelope_slot = &mut envelope;
     let from_bytes = |bytes: &[u8]| decoder.decode(codec, bytes);
     let result = decode(codec, from_bytes, convert, payload, |message| {

@@ -122,7 +122,7 @@ pub(crate) fn defer<T: Send + 'static>(
     mut envelope: Envelope,
     decode: impl FnOnce(&[u8]) -> Result<T, DeliverError> + Send + 'static,
 ) -> (Box<dyn PendingMessage>, DecodeJob) {
-    envelope.bytes = encoded.payload().len();
+    envelope.set_bytes(encoded.payload().len());
     let outcome =
         Arc::new(DecodeOutcome { decoded: Mutex::new(None), is_decoded: CancellationToken::new() });
     let result = Arc::clone(&outcome);
@@ -143,7 +143,7 @@ impl<T> DecodeOutcome<T> {
 
 impl<T: Send + 'static> PendingMessage for Deferred<T> {
     fn bytes(&self) -> u64 {
-        self.envelope.bytes as u64
+        self.envelope.bytes() as u64
     }
 
     fn offer(self: Box<Self>) -> Result<(), Leftover> {

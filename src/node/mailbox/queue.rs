@@ -93,7 +93,7 @@ impl<T> LazyDecoder<T> {
         if let Err(error) = (self.decode)(payload, message) {
             self.reject(*error, payload.len());
         }
-        Envelope { bytes: payload.len(), ..Envelope::default() }
+        Envelope::sized(payload.len())
     }
 
     #[cold]
@@ -101,7 +101,7 @@ impl<T> LazyDecoder<T> {
         // The message was counted as delivered when the mailbox accepted the message.
         // `decode_failures` is subtracted from that count.
         self.source.origin.observers().counters.decode_failures.fetch_add(1, Ordering::Release);
-        self.source.reject(error, Envelope { bytes, ..Envelope::default() });
+        self.source.reject(error, Envelope::sized(bytes));
     }
 }
 
@@ -115,7 +115,7 @@ impl<T> MessageQueue<T> {
     /// Adds a decoded message.
     pub(crate) fn push(&mut self, delivery: Delivery<T>) {
         self.messages += 1;
-        self.bytes = self.bytes.saturating_add(delivery.envelope.bytes);
+        self.bytes = self.bytes.saturating_add(delivery.envelope.bytes());
         self.runs.push_back(Run::Decoded(delivery));
     }
 
@@ -243,7 +243,7 @@ impl<T> MessageQueue<T> {
             }
             Popped::Encoded(decoder, range) => {
                 let source = Some(Arc::clone(&decoder.source));
-                Envelope { bytes: range.len(), source, ..Envelope::default() }
+                Envelope { source, ..Envelope::sized(range.len()) }
             }
         };
         self.reset_if_empty();
@@ -269,7 +269,7 @@ impl<T> MessageQueue<T> {
     fn take_first(&mut self) -> Option<Popped<T>> {
         let first = match self.runs.pop_front()? {
             Run::Decoded(delivery) => {
-                self.bytes = self.bytes.saturating_sub(delivery.envelope.bytes);
+                self.bytes = self.bytes.saturating_sub(delivery.envelope.bytes());
                 Popped::Decoded(delivery)
             }
             Run::Encoded { decoder, count, is_started } => {
@@ -424,7 +424,7 @@ mod tests {
                     0..3 => right.push_encoded(&one, &encoded(next)),
                     3..5 => right.push_encoded(&other, &encoded(next)),
                     5 => {
-                        let envelope = Envelope { bytes: 1, ..Envelope::default() };
+                        let envelope = Envelope::sized(1);
                         right.push(Delivery::new(Number(next), envelope));
                     }
                     6 => {

@@ -19,6 +19,7 @@ use crate::node::mailbox::directory::RegistrationState;
 use crate::node::mailbox::route::{Acceptor, Route};
 use crate::node::observers::Observers;
 use crate::node::peer::Peer;
+use crate::path::ActorPath;
 
 /// A node's services, with their hooks for stopped actors and for leaving the cluster.
 #[derive(Default)]
@@ -53,6 +54,9 @@ pub(crate) struct StartedService {
 pub(crate) enum Turnover<'a> {
     /// A built-in actor has handled its last message, and is about to release its path.
     Stopping { registered: &'a RegistrationState, has_panicked: bool },
+    /// The actor with the registration number `parent` is about to stop a child, and must not be
+    /// notified of the child's end.
+    Disowned { parent: u64, child: &'a ActorPath, incarnation: u64 },
     /// A local path has been registered.
     Registered(&'a str),
     /// This incarnation of a peer has been replaced by another.

@@ -78,6 +78,8 @@ pub(crate) struct Peer {
     pub(crate) dial_failed: Notify,
     /// Notified when a link is established.
     pub(crate) linked: Notify,
+    /// Notified when an established link has ended.
+    pub(crate) unlinked: Notify,
     /// Whether the peer has been sent this node's final receive count. Such a peer accounts for its
     /// later messages itself.
     pub(crate) was_sent_final_count: AtomicBool,
@@ -85,6 +87,9 @@ pub(crate) struct Peer {
     pub(crate) is_disconnected: AtomicBool,
     /// Whether the peer is a client that was already gone when this node began to close its links.
     pub(crate) has_vanished: AtomicBool,
+    /// Whether the peer is this node, and one of its actors has restarted. Until then, no sender
+    /// has a [lineage](crate::node::lineage).
+    pub(crate) has_failed_actor: AtomicBool,
     /// The number of asks from the peer that this node has not answered yet.
     pub(crate) unanswered: AtomicUsize,
     pub(crate) bytes_in: AtomicU64,
@@ -135,9 +140,11 @@ impl Peer {
             refused: AtomicU64::new(0),
             dial_failed: Notify::new(),
             linked: Notify::new(),
+            unlinked: Notify::new(),
             was_sent_final_count: AtomicBool::new(false),
             is_disconnected: AtomicBool::new(false),
             has_vanished: AtomicBool::new(false),
+            has_failed_actor: AtomicBool::new(false),
             unanswered: AtomicUsize::new(0),
             bytes_in: AtomicU64::new(0),
             bytes_out: AtomicU64::new(0),

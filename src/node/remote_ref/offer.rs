@@ -1,10 +1,13 @@
 //! The send path of a reference: encodes a message in the negotiated version, and offers the
 //! message to the peer's outbox.
 
+use std::sync::atomic::Ordering;
+
 use super::{EncodedMessage, RemoteRef};
 use crate::codec::RemoteMessage;
 use crate::format::Descriptor;
 use crate::node::error::TellError;
+use crate::node::lineage::{Lineage, OWN_PREFIX};
 use crate::node::losses;
 use crate::node::outbox::acks::Position;
 use crate::node::outbox::{AskHeader, Form, OfferError, Outgoing, WireName};
@@ -190,7 +193,9 @@ impl RemoteRef {
             can_wait,
             payload,
         };
-        let offered = if may_be_service {
+        let offered = if self.peer.has_failed_actor.load(Ordering::Relaxed) {
+            self.offer_locally(&outgoing)
+        } else if may_be_service {
             self.offer_for_service(&outgoing)
         } else {
             self.peer.outbox.offer_tell(&outgoing)
@@ -204,6 +209,16 @@ impl RemoteRef {
             }
         }
         Ok(())
+    }
+
+    /// Queues a message for an actor on this node, and marks the message if it is the actor's own.
+    #[cold]
+    fn offer_locally(&self, tell: &Outgoing<'_>) -> Result<Option<Position>, OfferError> {
+        if !Lineage::includes(&self.path) {
+            return self.peer.outbox.offer_tell(tell);
+        }
+        let sender = format!("{OWN_PREFIX}{}", tell.sender.unwrap_or_default());
+        self.peer.outbox.offer_tell(&Outgoing { sender: Some(&sender), ..*tell })
     }
 
     /// Queues a message that may belong to a built-in service, whatever its target path is.

@@ -58,6 +58,7 @@ impl Context {
 
     fn load_envelope(&mut self, envelope: Envelope) {
         self.is_bare = envelope.is_bare();
+        self.is_own_message = envelope.is_own;
         self.kind = if envelope.reply.is_some() { MessageKind::Awaited } else { MessageKind::Tell };
         #[cfg(feature = "otel")]
         {

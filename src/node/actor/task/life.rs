@@ -1,8 +1,8 @@
-//! The life of a built-in actor around its message loop: the start, the restarts and the end.
+//! The life of a built-in actor around the message loop: the start, the restarts and the end.
 
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -15,6 +15,7 @@ use crate::node::actor::Actor;
 use crate::node::actor::context::MessageKind;
 use crate::node::actor::handle::Control;
 use crate::node::actor::restart::{FIRST_DELAY, FailedIn};
+use crate::node::lineage::Lineage;
 use crate::node::mailbox::Envelope;
 use crate::node::mailbox::directory::{Directory, MessageOrigin};
 use crate::node::mailbox::services::Turnover;
@@ -31,12 +32,12 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         }
     }
 
-    /// Runs the actor until it has stopped or is interrupted, and then ends its dependents.
+    /// Runs the actor until a stop or an interruption, and then ends the actor's dependents.
     async fn run_until_ended(&mut self) {
         self.control.registration.record_task();
         let control = Arc::clone(&self.control);
         let gate = Arc::clone(&self.context.core.gate);
-        // A child that is stopped while it waits for its predecessor never starts.
+        // A child never starts if a stop is requested during the wait for the predecessor.
         let is_obsolete = match &mut self.kinship {
             Some(kinship) => Box::pin(kinship.outlast_predecessor()).await && self.is_stopping(),
             None => false,
@@ -50,7 +51,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
                 let Some(living) = life.as_mut().as_pin_mut() else { unreachable!("just set") };
                 let living = pin!(panics(living));
                 let interrupted = cancelled(&control.interrupted);
-                // An actor that is interrupted before its first poll never starts.
+                // An interruption before the first poll keeps the actor from starting.
                 let may_start = !control.interrupted.is_cancelled();
                 tokio::select! { biased;
                     has_panicked = gate.guard(|| control.pass.get(), living), if may_start => {
@@ -59,12 +60,12 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
                     () = interrupted => None,
                 }
             };
-            // An interrupted handler still owns its message, whose destructor may panic.
+            // An interrupted handler still owns the message, and the destructor may panic.
             drop(catch_unwind(AssertUnwindSafe(|| life.set(None))));
             has_panicked
         };
         match has_panicked {
-            // A handler can panic before it returns its future.
+            // A handler can panic before returning a future.
             Some(true) => {
                 let is_in_handler = std::mem::take(&mut self.is_handling);
                 self.report_panic(is_in_handler);
@@ -73,7 +74,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
             Some(false) => {}
             None => tracing::trace!(path = %self.context.path, "actor interrupted by the node"),
         }
-        // The interruption has reached the children too, even those that are suspended.
+        // The interruption has reached the children too, including suspended children.
         self.end_dependents().await;
     }
 
@@ -103,11 +104,24 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
             if !Box::pin(self.restart(failed_in)).await {
                 return self.end_after_failure(has_panicked);
             }
+            if self.restarts.as_ref().is_some_and(|restarts| !restarts.is_in_lineage) {
+                return self.live_in_lineage().await;
+            }
         }
         self.end_dependents().await;
         if !self.context.is_unhandled {
             self.context.run_stop_hook(&mut self.actor).await;
         }
+    }
+
+    /// Runs the rest of the actor's life, in which messages to the actor are marked as its own.
+    #[cold]
+    fn live_in_lineage(&mut self) -> Pin<Box<dyn Future<Output = ()> + Send + '_>> {
+        if let Some(restarts) = &mut self.restarts {
+            restarts.is_in_lineage = true;
+        }
+        self.context.core.peers.local().has_failed_actor.store(true, Ordering::Relaxed);
+        Box::pin(Lineage::extended_by(&self.context.path).scope(self.live()))
     }
 
     /// Ends the actor's timers, pipes and children.
@@ -118,9 +132,9 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         }
     }
 
-    /// Discards a failed actor, and waits for its next start. Returns `false` if the actor stops.
+    /// Discards a failed actor, and waits for the next start. Returns `false` if the actor stops.
     async fn restart(&mut self, failed_in: FailedIn) -> bool {
-        // An unregistered actor goes on only while it works through its queue.
+        // An unregistered actor restarts only in order to drain the queue.
         let is_wanted = failed_in != FailedIn::Start
             || self.control.registration.is_open_to(MessageOrigin::ThisNode);
         // A singleton gets a new run instead, because a new state must not reuse a run number.
@@ -129,11 +143,11 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         let Some(restarts) = self.restarts.as_mut().filter(|_| may_restart) else { return false };
         let Some(delay) = restarts.next_delay(failed_in) else { return false };
         self.has_failures = true;
-        // The panic hook has reported a destructor that panics, and the state is gone either way.
+        // The panic hook has reported a panicking destructor, and the state is gone either way.
         drop(catch_unwind(AssertUnwindSafe(|| (restarts.discard)(&mut self.actor))));
         self.context.reset();
         self.tick = Tick::NotDue;
-        // A start hook that fails must not be blamed on the sender of the previous message.
+        // A failing start hook must not be blamed on the sender of the previous message.
         self.inbox.take_source_of_last();
         let directory = &self.context.core.directory;
         let may_start = back_off(delay, failed_in, &self.control, directory).await;
@@ -165,7 +179,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     }
 
     /// Unregisters the actor. An interrupted message and all queued messages become dead letters,
-    /// and their senders are notified.
+    /// and the senders are notified.
     fn shut_down(mut self) {
         let has_panicked = self.control.has_panicked.load(Ordering::Acquire);
         let stopping = Turnover::Stopping { registered: &self.control.registration, has_panicked };
@@ -179,9 +193,6 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
             self.context.core.observers.publish_event(NodeEvent::ActorPanicked { path });
         }
         if self.is_handling {
-            if self.context.kind == MessageKind::LaterAsk && self.context.reply.is_none() {
-                self.context.report_interrupted();
-            }
             self.context.fail_interrupted();
         }
         if self.is_handling || self.context.is_unhandled {
@@ -200,7 +211,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         }
         while let Some(envelope) = remaining.pop_undecoded() {
             if envelope.source.is_none() && envelope.reply.is_none() {
-                // A local message has no route that could report it.
+                // A local message has no route through which to report the loss.
                 let detail = "the actor stopped before receiving this message";
                 self.context.report_lost(Reason::ActorStopped, detail);
             }
@@ -208,14 +219,14 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         }
     }
 
-    /// Reports the tell that the actor was handling as a dead letter.
+    /// Reports the current tell as a dead letter.
     fn reject_current(&self, reason: Reason, detail: &str) {
         let source = self.context.source.as_ref().or_else(|| self.inbox.source_of_last());
         if let Some(source) = source {
             let error = DeliverError { reason, detail: Some(detail.to_owned()) };
             source.reject(error, Envelope::default());
         } else if self.context.kind == MessageKind::Tell && !self.is_tick() {
-            // A local message has no route that could report it.
+            // A local message has no route through which to report the loss.
             self.context.report_lost(reason, detail);
         }
     }

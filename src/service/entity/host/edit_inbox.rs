@@ -55,7 +55,7 @@ impl Mailbox<EditRequest> for EditInbox {
         let Delivery { message, mut envelope, .. } = delivery;
         let key = envelope.key.clone().filter(|key| check_key(key).is_ok());
         match key.and_then(|key| Some((key, envelope.reply.take()?))) {
-            Some((key, asker)) => self.accept(message, key, envelope.bytes, asker),
+            Some((key, asker)) => self.accept(message, key, envelope.bytes(), asker),
             None => refuse(envelope, Reason::Undecodable, "the message is not a valid edit"),
         }
         Ok(())

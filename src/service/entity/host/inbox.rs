@@ -92,7 +92,7 @@ impl InboxTarget {
         if is_from_client && self.would_overtake(shard, &key) {
             return Destination::Owner { key };
         }
-        match self.runtime.admission(shard, &key, envelope.bytes) {
+        match self.runtime.admission(shard, &key, envelope.bytes()) {
             Admission::Accepted => {
                 envelope.key = None;
                 // A forwarded message names the forwarding host instead of the original sender.
@@ -160,7 +160,7 @@ impl InboxTarget {
                 Err(_) => Err(Refused::Gone(Delivery::new(forwarded.message, envelope))),
             };
         }
-        let cost = u32::try_from(envelope.bytes + TASK_BYTES).unwrap_or(u32::MAX);
+        let cost = u32::try_from(envelope.bytes() + TASK_BYTES).unwrap_or(u32::MAX);
         let Ok(permit) = Arc::clone(&self.kind.forward_budget).try_acquire_many_owned(cost) else {
             return Err(Refused::Overflow(Delivery::new(forwarded.message, envelope)));
         };

@@ -52,6 +52,7 @@ impl Reader {
     }
 
     pub(super) fn accept(self: &Arc<Self>, read: Read, envelope: Envelope) {
+        let bytes = envelope.bytes();
         let (Some(core), Some(key), Some(asker)) =
             (self.target.core.upgrade(), envelope.key, envelope.reply)
         else {
@@ -62,7 +63,7 @@ impl Reader {
             Subject::Change { .. } => (&self.poll_budget, TASK_BYTES),
             Subject::Page { .. } => (&self.read_budget, BUDGET_BYTES / MAX_WAITING_PAGES),
         };
-        let cost = u32::try_from(envelope.bytes + overhead).unwrap_or(u32::MAX);
+        let cost = u32::try_from(bytes + overhead).unwrap_or(u32::MAX);
         let Ok(permit) = Arc::clone(budget).try_acquire_many_owned(cost) else {
             if let Some(held_back) = core.log.admit() {
                 let kind = &self.target.kind.name;

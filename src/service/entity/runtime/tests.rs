@@ -11,7 +11,7 @@ use crate::service::entity::ids::shard_of;
 use crate::transport::InProcessNetwork;
 
 fn delivery(bytes: usize) -> Slot<u64> {
-    Slot::new(Message::native()(1), Envelope { bytes, ..Envelope::default() })
+    Slot::new(Message::native()(1), Envelope::sized(bytes))
 }
 
 async fn runtime_of(factory: EntityFactory) -> (Node, Arc<EntityRuntime>) {

@@ -16,13 +16,14 @@ use crate::codec::Bytes;
 use crate::event::Reason;
 use crate::node::core::Core;
 use crate::node::inbound::copies::{self, Copies};
+use crate::node::lineage::Lineage;
 use crate::node::losses::PUBLISHED_PATH;
 use crate::node::observers::Counters;
 use crate::node::{RemoteRef, TellError};
 use crate::path::ActorPath;
 use crate::service::first_contact::FirstContact;
 use crate::service::group::Group;
-use crate::service::group::topic::NodeMembers;
+use crate::service::group::view::NodeMembers;
 
 /// The messages of a node with seeds that does not know its cluster's actors yet.
 #[derive(Default)]
@@ -96,7 +97,7 @@ impl EarlyCopies {
 /// Sends an item to the actors of a group.
 pub(super) fn send(group: &Group, formats: &Formats, item: &[u8]) {
     let view = group.view();
-    if view.members.is_empty() && view.unavailable.is_empty() {
+    if view.members.is_empty() && view.actors.unavailable.is_empty() {
         return;
     }
     let copy = ForActors {
@@ -106,8 +107,14 @@ pub(super) fn send(group: &Group, formats: &Formats, item: &[u8]) {
         item: Bytes(item.to_vec()),
     };
     let resolve = |address: &_| RemoteRef::to_service(&group.core, PUBLISHED_PATH, address);
+    // The copy for this node names the author, so that a failed actor recognizes its own message.
+    let lineage = Lineage::current();
+    let tell = |node: &RemoteRef| match lineage.as_ref().and_then(Lineage::innermost) {
+        Some(author) if author.address() == node.path().address() => node.tell_from(author, &copy),
+        _ => node.tell(&copy),
+    };
     for NodeMembers { count, node } in view.by_node(resolve) {
-        let sent = node.as_ref().map_or(Err(TellError::Stopped), |node| node.tell(&copy));
+        let sent = node.as_ref().map_or(Err(TellError::Stopped), tell);
         if let Err(error) = sent {
             report(group, formats, *count, reason_for(&error), &error.to_string());
         }
@@ -117,6 +124,7 @@ pub(super) fn send(group: &Group, formats: &Formats, item: &[u8]) {
 /// Delivers a copy to the local actors of its group.
 pub(super) fn deliver(core: &Arc<Core>, copy: ForActors, from: &ActorPath) {
     let ForActors { group, sender, formats, item } = copy;
+    let author = Some(from).filter(|from| from.address() == Some(core.address()));
     let Some((formats, from)) = Formats::from_peer(formats).zip(from.address()) else { return };
     let local = (from == core.address()).then(|| Arc::clone(core.peers.local()));
     let peer = local.or_else(|| core.peers.get(from));
@@ -126,8 +134,9 @@ pub(super) fn deliver(core: &Arc<Core>, copy: ForActors, from: &ActorPath) {
     let sender = sender.and_then(|sender| sender.parse::<ActorPath>().ok());
     let sender = sender.filter(ActorPath::is_local).and_then(|sender| sender.at(from).ok());
     let view = Group::named(core, &group).view();
-    let copies = Copies { peer, sender: sender.map(Arc::new), forms: &Vec::from_iter(forms) };
-    copies::deliver(core, &copies, view.local.iter().map(ActorPath::local));
+    let copies =
+        Copies { peer, sender: sender.map(Arc::new), author, forms: &Vec::from_iter(forms) };
+    copies::deliver(core, &copies, view.actors.local.iter().map(|member| member.path.local()));
 }
 
 fn report(group: &Group, formats: &Formats, count: usize, reason: Reason, why: &str) {

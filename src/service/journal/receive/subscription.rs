@@ -320,7 +320,7 @@ impl Subscription {
             }
         };
         let reply = Some(ReplyTo::for_service(Arc::clone(peer), in_flight));
-        let envelope = Envelope { reply, bytes: record.message.0.len(), ..Envelope::default() };
+        let envelope = Envelope { reply, ..Envelope::sized(record.message.0.len()) };
         let route = &mut cached_route.grant.route;
         let mut rejected = route.push(&payload, envelope).err();
         route.flush(&mut |leftover| {

@@ -66,7 +66,7 @@ impl<T: Send + 'static> Queue for TypedQueue<T> {
 
     fn push_back(&mut self, slot: &mut dyn AnySlot, total: &AtomicUsize) {
         if let Some(queued) = Slot::of(slot).take() {
-            self.add(queued.envelope.bytes, total);
+            self.add(queued.envelope.bytes(), total);
             self.messages.push_back(queued);
             self.wake();
         }
@@ -75,7 +75,7 @@ impl<T: Send + 'static> Queue for TypedQueue<T> {
     fn push_front(&mut self, slot: &mut dyn AnySlot, total: &AtomicUsize) {
         self.unpause(total);
         if let Some(queued) = Slot::of(slot).take() {
-            self.add(queued.envelope.bytes, total);
+            self.add(queued.envelope.bytes(), total);
             self.messages.push_front(queued);
         }
     }
@@ -140,8 +140,8 @@ impl<T: Send + 'static> TypedQueue<T> {
 
     fn pop(&mut self, total: &AtomicUsize) -> Option<Queued<T>> {
         let queued = self.messages.pop_front()?;
-        self.bytes -= queued.envelope.bytes;
-        total.fetch_sub(queued.envelope.bytes, Ordering::Relaxed);
+        self.bytes -= queued.envelope.bytes();
+        total.fetch_sub(queued.envelope.bytes(), Ordering::Relaxed);
         Some(queued)
     }
 
@@ -152,7 +152,7 @@ impl<T: Send + 'static> TypedQueue<T> {
             paused.push(queued);
         }
         while let Some(queued) = paused.pop() {
-            self.add(queued.envelope.bytes, total);
+            self.add(queued.envelope.bytes(), total);
             self.messages.push_front(queued);
         }
         self.wake();
