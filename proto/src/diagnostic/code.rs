@@ -595,6 +595,12 @@ codes! {
     /// Remedy: Repair the named host, or finish the deploy.
     EntityRebalanceDelayed "entity.rebalance_delayed" "rebalancing of entity shards is delayed",
 
+    /// A member has not confirmed that it has recorded the store of a kind, so the first commit in
+    /// that store waits.
+    ///
+    /// Remedy: Restore the named member's connection, repair its members file, or down the member.
+    EntityCommitDelayed "entity.commit_delayed" "first commit in an entity store waits for members",
+
     /// A reminder or a post has been due for more than 30 s. No member hosts the kind, its shard is
     /// unavailable, or its entity is stuck or overloaded.
     ///

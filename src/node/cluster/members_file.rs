@@ -109,6 +109,13 @@ impl Cluster {
         self.shared.kind_files.borrow().clone()
     }
 
+    /// Returns whether a store has been added to the members file, but is not yet on the disk.
+    pub(crate) fn is_recording(&self, file: &KindFile) -> bool {
+        let recorded = self.shared.recorded_kind_files.read();
+        recorded.as_ref().is_some_and(|recorded| !recorded.contains_key(file))
+            && self.shared.kind_files.borrow().contains_key(file)
+    }
+
     /// Adds a store to the members file.
     pub(crate) fn remember_kind_file(&self, file: KindFile, generation: u64) {
         self.shared.kind_files.send_if_modified(|files| {
@@ -384,6 +391,8 @@ pub(super) async fn keep_current<F: Future<Output = io::Result<()>>>(
     let mut view = cluster.view();
     let mut recorder = Recorder::new(&cluster);
     let failover = Arc::clone(cluster.failover());
+    let recorded_kind_files = Arc::clone(&cluster.shared.recorded_kind_files);
+    *recorded_kind_files.write() = Some(recorder.kind_files.borrow().clone());
     drop(cluster);
     let report = |problem: &str, cause: &str| {
         let message = format!(
@@ -400,6 +409,7 @@ pub(super) async fn keep_current<F: Future<Output = io::Result<()>>>(
         if timeout(retry_delay, recorder.wait_for_change(&mut view)).await == Ok(false) {
             return;
         }
+        let kind_files = recorder.kind_files.borrow().clone();
         let (current, voters) = recorder.next(&view.borrow_and_update(), written.as_ref());
         // After a failed write, the file may hold either record.
         if let Some(record) = current.or_else(|| written.clone().filter(|_| has_failed)) {
@@ -421,6 +431,7 @@ pub(super) async fn keep_current<F: Future<Output = io::Result<()>>>(
         }
         has_failed = false;
         failover.set_recorded(voters);
+        *recorded_kind_files.write() = Some(kind_files);
         core.diagnostics().clear(Code::NodeMembersFileFailed, core.address());
     }
 }

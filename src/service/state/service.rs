@@ -3,7 +3,7 @@
 mod waits;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Once, OnceLock, Weak};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
@@ -42,15 +42,20 @@ pub(crate) struct StateService {
     /// Callbacks for each new entry. Services built on shared state use these callbacks to track
     /// changes.
     listeners: RwLock<Vec<Listener>>,
+    /// Tells whether this node must not acknowledge an entry yet. The writer then asks again.
+    withholds_ack: OnceLock<EntryFilter>,
     /// Whether the gossip task is running. The task starts at the first local use, or at the first
     /// message from a member.
     is_started: AtomicBool,
+    /// Blocks concurrent first uses, until the wait for the first contact has begun.
+    first_use: Once,
     /// The UID of this node's last incarnation to complete the initial sync with other members, or
     /// 0 if none has.
     synced_uid: AtomicU64,
 }
 
 type Listener = Box<dyn Fn(&Entry) + Send + Sync>;
+type EntryFilter = Box<dyn Fn(&Entry) -> bool + Send + Sync>;
 
 /// A guard owned by the gossip task, which ends the change streams when the node stops.
 struct GossipTaskGuard(Arc<StateService>);
@@ -65,7 +70,9 @@ pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Accep
         written: Notify::new(),
         changes: Publisher::new(core.settings.observe.stream_capacity),
         listeners: RwLock::default(),
+        withholds_ack: OnceLock::new(),
         is_started: AtomicBool::new(false),
+        first_use: Once::new(),
         synced_uid: AtomicU64::new(0),
         settings,
         clock: core.clock.clone(),
@@ -91,6 +98,15 @@ impl StateService {
     /// The callback runs under the table's lock, and must not call back into this service.
     pub(crate) fn listen(&self, listener: impl Fn(&Entry) + Send + Sync + 'static) {
         self.listeners.write().push(Box::new(listener));
+    }
+
+    /// Keeps this node from acknowledging a received entry while `is_pending` holds for the entry.
+    #[cfg(feature = "entities")]
+    pub(crate) fn withhold_acks_while(
+        &self,
+        is_pending: impl Fn(&Entry) -> bool + Send + Sync + 'static,
+    ) {
+        self.withholds_ack.get_or_init(|| Box::new(is_pending));
     }
 
     /// Writes an entry locally, and wakes the gossip task to push the entry to other members.
@@ -140,6 +156,8 @@ impl StateService {
         let Some(core) = self.core.upgrade() else { return };
         self.ensure_started(&core);
         let limit = oversized::limit_for(&core, from);
+        let stored =
+            if let StatePdu::Store(entry) = &pdu { Some(Arc::clone(&entry.0)) } else { None };
         let mut steps = Vec::new();
         {
             let mut replicator = self.replicator.lock();
@@ -165,7 +183,11 @@ impl StateService {
                 }
                 Step::Tell(pdu) => tell(&core, from, &pdu),
                 Step::SendPending => self.send_pending(&core, from.clone()),
-                Step::Reply(status) => {
+                Step::Reply(mut status) => {
+                    if let Some((entry, withholds)) = stored.as_ref().zip(self.withholds_ack.get())
+                    {
+                        status.remote_has_all &= !withholds(entry);
+                    }
                     if let Some(reply_to) = reply_to.take() {
                         reply_to.reply_from_service(&status);
                     }
@@ -195,12 +217,17 @@ impl StateService {
         });
     }
 
-    /// Starts the gossip task, unless the task is already running.
+    /// At the first use, starts the gossip task, and the wait for the other members' entries.
     pub(crate) fn ensure_started(self: &Arc<Self>, core: &Arc<Core>) {
-        if !self.is_started.swap(true, Ordering::AcqRel) {
+        self.first_use.call_once(|| {
+            self.is_started.store(true, Ordering::Release);
             let guard = GossipTaskGuard(Arc::clone(self));
             core.tasks.spawn(async move { guard.0.run().await });
-        }
+            let has_sources = self.cluster.expects_others() && !self.other_members(&[]).is_empty();
+            if has_sources && FirstContact::expect(core, waits::NOT_ANSWERED) {
+                core.tasks.spawn(Arc::clone(self).await_first_contact(Arc::clone(core)));
+            }
+        });
     }
 
     async fn run(&self) {

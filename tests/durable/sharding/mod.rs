@@ -7,6 +7,7 @@ mod backlogs;
 mod commits;
 mod crashes;
 mod file_hosts;
+mod first_commits;
 mod handoffs;
 mod logs;
 mod messages;

@@ -27,7 +27,7 @@ use crate::service::entity::host::reader::Reader;
 use crate::service::entity::host::service::KindRegistry;
 #[cfg(feature = "testkit")]
 use crate::service::entity::host::timetable;
-use crate::service::entity::host::{delivery, id_types, standby};
+use crate::service::entity::host::{delivery, first_commit, id_types, standby};
 use crate::service::entity::ids::MAX_SHARDS;
 use crate::service::entity::pdu::rows::ReadRows;
 use crate::service::entity::pdu::states::Read;
@@ -36,7 +36,7 @@ use crate::service::entity::runtime::dispatch::idle::IdleTracker;
 use crate::service::entity::runtime::factory::EntityFactory;
 use crate::service::entity::runtime::stored::dispatcher::Dispatcher;
 use crate::service::entity::runtime::{EntityRuntime, QueueLimits, RuntimeConfig, TurnOptions};
-use crate::service::entity::storage::persistence::EntityStore;
+use crate::service::entity::storage::persistence::{EntityStore, FirstCommit};
 use crate::service::group::topic::Selector;
 use crate::service::journal::{DeliveryRegistry, Store};
 use crate::service::singleton::SingletonError;
@@ -202,7 +202,9 @@ impl KindOptions {
         let lease =
             self.store.as_ref().filter(|store| store.capabilities().is_shared).map(Store::leases);
         let inbox = self.take_inbox_options();
-        let storage = self.take_storage(&core, kind);
+        let durable_store = self.store.as_ref().filter(|_| eligibility.is_some());
+        let first_commit = durable_store.map(|store| first_commit::condition(&core, kind, store));
+        let storage = self.take_storage(&core, kind, first_commit);
         let offer = Offer { of: self.shards, store: storage.store_id };
         let has_file = storage.has_file;
         let runtime = self.into_runtime(&core, kind, kinds, full_path, storage);
@@ -238,7 +240,12 @@ impl KindOptions {
     }
 
     /// Prepares the storage of the entities from the options that concern it.
-    fn take_storage(&mut self, core: &Arc<Core>, kind: &Kind) -> Storage {
+    fn take_storage(
+        &mut self,
+        core: &Arc<Core>,
+        kind: &Kind,
+        first_commit: Option<FirstCommit>,
+    ) -> Storage {
         let mut idle = mem::take(&mut self.idle);
         let Some(store) = self.store.take() else { return Storage::in_memory(idle) };
         let dispatcher = Arc::new(Dispatcher::new(
@@ -261,6 +268,7 @@ impl KindOptions {
         kind.has_used_file.store(has_states, std::sync::atomic::Ordering::Relaxed);
         let journals = mem::take(&mut self.durable.journals);
         let store = EntityStore::new(Arc::clone(&kind.name), store, journals)
+            .with_first_commit(first_commit)
             .with_collections(mem::take(&mut self.durable.collections));
         Storage { store: Some(store), dispatcher: Some(dispatcher), store_id, has_file, idle }
     }

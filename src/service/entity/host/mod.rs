@@ -9,6 +9,7 @@ pub(super) mod diagnostics;
 pub(super) mod edit_inbox;
 pub(super) mod edits;
 pub(super) mod eligibility;
+pub(super) mod first_commit;
 pub(super) mod handoff;
 pub(super) mod hints;
 pub(super) mod id_types;

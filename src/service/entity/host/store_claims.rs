@@ -9,6 +9,9 @@
 //! - If the kind has never run in the host's store and another store is selected, the same happens.
 //! - If the selected store has no data and its hosts have stopped, the host selects its own store.
 //!
+//! The [first commit](super::first_commit) in a store waits until the members have the claim with
+//! data, and a claim without data never overwrites it.
+//!
 //! A superseded store records the claims that it has met. After an operator has reclaimed the
 //! store, its hosts ignore those claims, unless their hosts run again or were reclaimed too.
 //!
@@ -86,19 +89,25 @@ pub(super) fn remember(core: &Arc<Core>, cluster: &Cluster, states: &Arc<StateSe
     for (KindFile { kind, store }, generation) in cluster.kind_files() {
         let claim = Claim::without_host(store, generation);
         let state = format!("{PREFIX}{kind}");
-        // Any claim that a host of the store has published has a higher version.
-        let version = Some(generation.saturating_add(1));
+        let version = Some(REMEMBERED_VERSION.saturating_add(generation));
         drop(states.write(core, &state, &key_of(store), claim.content(), version));
         states.ensure_started(core);
     }
-    let cluster = cluster.clone();
+    let recorder = cluster.clone();
     states.listen(move |entry| {
-        let Some(kind) = entry.state.strip_prefix(PREFIX) else { return };
-        if let Some(claim) = Claim::read(entry).filter(|claim| claim.has_data) {
-            let file = KindFile { kind: kind.to_owned(), store: claim.store };
-            cluster.remember_kind_file(file, claim.generation);
+        if let Some((file, generation)) = file_with_data(entry) {
+            recorder.remember_kind_file(file, generation);
         }
     });
+    let cluster = cluster.clone();
+    states.withhold_acks_while(move |entry| {
+        file_with_data(entry).is_some_and(|(file, _)| cluster.is_recording(&file))
+    });
+}
+
+/// Returns the entry of a store's claim, if the claim says that the store has data.
+pub(super) fn entry_with_data(kind: &Kind, store: u128) -> Option<Arc<Entry>> {
+    entry_of(kind, store).filter(|entry| file_with_data(entry).is_some())
 }
 
 impl Claimant {
@@ -213,7 +222,8 @@ impl Claimant {
     /// Publishes the claim of this store, if the claim has changed.
     pub(super) fn publish(&self, core: &Arc<Core>, kind: &Kind, view: &View, activity: Activity) {
         let Some(claim) = self.claim(activity).filter(|_| self.has_run()) else { return };
-        let known = claim_of(kind, claim.store);
+        let entry = entry_of(kind, claim.store);
+        let known = entry.as_deref().and_then(Claim::read);
         let has_data = claim.has_data || known.as_ref().is_some_and(|known| known.has_data);
         let claim = Claim { has_data, ..claim };
         // The hosts of a store share its claim, and must not overwrite each other forever. A node
@@ -226,8 +236,10 @@ impl Claimant {
         if !known.is_some_and(is_current) {
             let router = &kind.router;
             let key = key_of(claim.store);
+            let next_version = entry.map_or(0, |entry| entry.version).saturating_add(1);
+            let version = (!has_data).then_some(next_version);
             // A failed write is retried at the next poll.
-            drop(router.states.write(core, &router.state, &key, claim.content(), None));
+            drop(router.states.write(core, &router.state, &key, claim.content(), version));
         }
     }
 
@@ -365,11 +377,21 @@ impl Fact {
 }
 
 fn claim_of(kind: &Kind, store: u128) -> Option<Claim> {
-    let entry = kind.router.states.get(&kind.router.state, &key_of(store))?;
-    Claim::read(&entry)
+    entry_of(kind, store).as_deref().and_then(Claim::read)
 }
 
-fn key_of(store: u128) -> String {
+fn entry_of(kind: &Kind, store: u128) -> Option<Arc<Entry>> {
+    kind.router.states.get(&kind.router.state, &key_of(store))
+}
+
+/// Returns the store and its generation, if the entry is a claim with data.
+fn file_with_data(entry: &Entry) -> Option<(KindFile, u64)> {
+    let kind = entry.state.strip_prefix(PREFIX)?;
+    let claim = Claim::read(entry).filter(|claim| claim.has_data)?;
+    Some((KindFile { kind: kind.to_owned(), store: claim.store }, claim.generation))
+}
+
+pub(super) fn key_of(store: u128) -> String {
     format!("{CLAIM_PREFIX}{store:032x}")
 }
 
@@ -379,6 +401,10 @@ fn is_member(view: &View, uid: u64) -> bool {
 
 /// The wire name of [`Claim`].
 const CLAIM: &str = "bincode:tellwire.v1.StoreClaim";
+
+/// The lowest version of a claim from a members file. The versions of claims without data count up
+/// from 1, and a host's claim with data has the much higher version of the clock.
+const REMEMBERED_VERSION: u64 = 1 << 32;
 
 /// With [`MAX_NAMED_STORES`], keeps a diagnostic within its line.
 const MAX_NAME_BYTES: usize = 256;

@@ -106,6 +106,11 @@ impl Kind {
         eligibility.claimant().publish(core, self, view, activity);
     }
 
+    /// Publishes the claim of the local store, in which an entity has begun a commit.
+    pub(crate) fn publish_commit(&self, core: &Arc<Core>) {
+        self.publish_claim(core, &self.hosting.lock(), &View::default());
+    }
+
     /// Records that the local store has data, if an entity has begun a commit.
     pub(super) fn notice_commits(&self, hosted: Option<&Hosted>) {
         let has_committed =

@@ -5,10 +5,12 @@ mod writes;
 
 use std::any::TypeId;
 use std::ops::RangeInclusive;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
+use tokio::sync::OnceCell;
 
 pub(crate) use self::writes::{Cancelled, Writes, token_of};
 use super::collections::DeclaredCollection;
@@ -37,7 +39,14 @@ pub(crate) struct EntityStore {
     /// Whether a state may have been written since the last round of the index audit.
     has_written_state: AtomicBool,
     has_begun_commit: AtomicBool,
+    first_commit: Option<FirstCommit>,
+    /// Set once `first_commit` has succeeded.
+    may_commit: OnceCell<()>,
 }
+
+/// What must succeed before a host first changes its store.
+pub(crate) type FirstCommit = Box<dyn Fn() -> Condition + Send + Sync>;
+type Condition = Pin<Box<dyn Future<Output = Result<(), PersistError>> + Send>>;
 
 /// The content of a commit.
 pub(crate) struct Commit<'a> {
@@ -70,7 +79,13 @@ impl EntityStore {
             collections: Arc::default(),
             has_written_state: AtomicBool::new(false),
             has_begun_commit: AtomicBool::new(false),
+            first_commit: None,
+            may_commit: OnceCell::new(),
         }
+    }
+
+    pub(crate) fn with_first_commit(self, first_commit: Option<FirstCommit>) -> Self {
+        Self { first_commit, ..self }
     }
 
     pub(crate) fn with_collections(self, collections: Vec<DeclaredCollection>) -> Self {
@@ -244,13 +259,25 @@ impl EntityStore {
         commit: &Commit<'_>,
     ) -> Result<(), PersistError> {
         self.check_event_types(core, commit.ops).await?;
-        if !self.has_begun_commit() && (commit.state.is_some() || !commit.ops.is_empty()) {
-            self.has_begun_commit.store(true, Ordering::Relaxed);
+        if !self.may_commit.initialized() && (commit.state.is_some() || !commit.ops.is_empty()) {
+            // Boxed, so that the future of a commit stays small.
+            Box::pin(self.begin_first_commit()).await?;
         }
         if commit.entries.is_some() {
             self.has_written_state.store(true, Ordering::Relaxed);
         }
         self.write_commit((shard, entity), commit).await
+    }
+
+    async fn begin_first_commit(&self) -> Result<(), PersistError> {
+        self.has_begun_commit.store(true, Ordering::Relaxed);
+        let condition = || async {
+            match &self.first_commit {
+                Some(condition) => condition().await,
+                None => Ok(()),
+            }
+        };
+        self.may_commit.get_or_try_init(condition).await.copied()
     }
 
     async fn write_commit(
