@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tellwire::codec::DecodeError;
-use tellwire::entity::{AskOnceError, Collection, Span, TypedEntityRef};
+use tellwire::entity::{AskOnceError, Collection, EntitiesError, Span, TypedEntityRef};
+use tellwire::node::RegisterError;
 use tellwire::prelude::*;
 
 use crate::deployments::simulated_cluster;
@@ -262,6 +263,65 @@ async fn stored_json_reply_names_a_refusal_that_the_caller_lacks() {
             assert_eq!(door.ask_once::<_, u32>("shut", &false, WAIT).await, unknown);
         }
     }
+}
+
+/// The manifest of a typed path does not name its protocol, so the host could not choose a row.
+#[tokio::test]
+async fn kind_with_bare_typed_paths_of_two_protocols_is_refused() {
+    tellwire::protocol! {
+        Ambiguous, trait AmbiguousActor {
+            stock: TypedPath<Stock>,
+            changed: TypedPath<Changed>,
+        }
+    }
+
+    impl AmbiguousActor for Shelf {
+        async fn stock(&mut self, _: TypedPath<Stock>, _: &mut Context) -> Result<(), BoxError> {
+            Ok(())
+        }
+
+        async fn changed(
+            &mut self,
+            _: TypedPath<Changed>,
+            _: &mut Context,
+        ) -> Result<(), BoxError> {
+            Ok(())
+        }
+    }
+
+    let node = single_node().await;
+    let started = node.serve_entities(Ambiguous, "shelf", Shelf::default()).in_memory().start();
+    let twice = RegisterError::AcceptedTwice { manifest: TypedPath::<Stock>::MANIFEST };
+    assert_eq!(started.unwrap_err(), EntitiesError::Register(twice));
+    // The refused start has left the name free.
+    node.serve_entities(Stock, "shelf", Shelf::default()).in_memory().start().unwrap();
+    assert_eq!(shelf(&node, "tea").ask(&Add(2), WAIT).await, Ok(2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn typed_reference_works_from_a_node_that_is_no_host() {
+    let network = simulated_cluster(2, 1).await;
+    let [host, sender] = [0, 1].map(|index| network.node(index).unwrap());
+    let initial = |key: &str| Shelf { count: key.parse().unwrap(), activations: 0 };
+    let kind = host.serve_entities_with(Stock, "shelf", initial).shards(16);
+    kind.persist_in(&Store::in_memory()).readable().collection(SALES).start().unwrap();
+    let ten = shelf(&sender, "10");
+    assert_eq!(ten.wait_for_location().await, Some(host.address()));
+    assert_eq!(ten.read::<Shelf>(WAIT).await.unwrap(), None);
+    let mut states = ten.observe::<Shelf>(WAIT).await.unwrap();
+
+    ten.tell(&Add(1)).unwrap();
+    // The refusal of a tell rolls the turn back too.
+    ten.tell(&Take(50)).unwrap();
+    assert_eq!(ten.ask(&Take(12), WAIT).await, Ok(Err(SoldOut)));
+    for reference in [ten.clone(), ten.clone().via(&host.address()).repeat_lost_asks()] {
+        assert_eq!(reference.ask_once("sale", &Take(4), WAIT).await, Ok(Ok(7)));
+        assert_eq!(reference.ask_once("greed", &Take(8), WAIT).await, Ok(Err(SoldOut)));
+    }
+    states.until(|shelf| shelf.count == 7).await.unwrap();
+    assert_eq!(ten.read::<Shelf>(WAIT).await.unwrap().map(|shelf| shelf.count), Some(7));
+    let sales = ten.read_rows(SALES, Span::all(), WAIT).await.unwrap();
+    assert_eq!(Vec::from_iter(sales.entries.iter().map(|row| row.id)), [4]);
 }
 
 async fn host(store: &Store) -> Node {
