@@ -207,7 +207,7 @@ build!(
 const OLD: old::Order = old::Order { note: Some(7) };
 const PAY: pay::Order = pay::Order::Pay { from: 1, to: 2 };
 
-async fn start(builds: [&'static [CodecEntry]; 2]) -> Network {
+pub(crate) async fn start(builds: [&'static [CodecEntry]; 2]) -> Network {
     let each = move |index: usize, builder: NodeBuilder| builder.codecs(builds[index]);
     Network::builder(2).seeds([0]).each(each).start().await.unwrap()
 }
@@ -342,7 +342,10 @@ async fn postcard_type_by_position_is_not_compared() {
 
 /// Sends a list to a node of another build as an ask, an idempotent ask, a publication, a shared
 /// value and a reply. Returns the element that has arrived in each way.
-async fn transfer_list<S, R>(builds: [&'static [CodecEntry]; 2], sent: S) -> [Option<R>; 5]
+pub(crate) async fn transfer_list<S, R>(
+    builds: [&'static [CodecEntry]; 2],
+    sent: S,
+) -> [Option<R>; 5]
 where
     S: RemoteMessage + Serialize + DeserializeOwned + Clone + Sync,
     R: RemoteMessage + Serialize + DeserializeOwned + Clone + Sync,
@@ -428,7 +431,7 @@ async fn reordered_postcard_reply_of_an_idempotent_ask_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn field_can_be_added_to_a_variant_that_the_receiver_does_not_write() {
+async fn added_field_is_refused_only_in_a_variant_that_the_receiver_does_not_write() {
     let sent = wider::Order::Buy { note: Some(7), tip: 1 };
     let read = transfer([wider::TABLE, unwritten_field::TABLE], sent.clone()).await;
     assert_eq!(read, Ok(unwritten_field::Order::Buy { note: Some(7) }));
@@ -441,7 +444,11 @@ async fn field_can_be_added_to_a_variant_that_the_receiver_does_not_write() {
     };
     nodes[1].spawn("/user/orders", reply).unwrap();
     let orders = nodes[0].resolve(nodes[1].path("/user/orders").unwrap()).unwrap();
-    assert_eq!(orders.ask(&sent, WAIT).await, Ok(Some(7_u8)));
+    let refusal = AskError::Failed(Reason::Undecodable);
+    assert_eq!(orders.ask::<_, Option<u8>>(&sent, WAIT).await, Err(refusal));
+    let registry = CodecRegistry::from_tables(&[unwritten_variant::TABLE]).unwrap();
+    let known = registry.decode("json:undeclared.v1.Order", br#"{"Buy":{"note":7}}"#);
+    assert_eq!(known, Ok(unwritten_variant::Order::Buy { note: Some(7) }));
 }
 
 #[derive(Serialize, Deserialize)]

@@ -39,7 +39,7 @@ use serde::de::{
 
 #[doc(hidden)]
 pub use self::ignored::take_skipped;
-pub(super) use self::ignored::{Ignored, watch_ignored};
+pub(super) use self::ignored::{Ignored, MARKER, watch_ignored};
 pub(super) use self::keys::confirm_keys;
 #[doc(hidden)]
 pub use self::keys::take_dropped;

@@ -71,7 +71,7 @@ use super::CodecEntry;
 /// | `evolve` | Lets the type change in place: builds match fields and variants by name, and do not compare schema hashes. |
 /// | `ignore("coupon", "lines.discount")` | Discards these fields, which the type no longer has. Implies `evolve`. |
 /// | `earlier = "…"` | Gives the [format](crate::codec::stored_format) of values that were stored without a layout. A schema hash in it also declares that the parts which cannot be traced are unchanged since that hash. |
-/// | `by_position` | Accepts a bincode type with an incomplete layout, or a stored Postcard type without a schema hash. Nodes do not compare the layouts of such a type unless it is a bincode type. A change of either type can be misread. |
+/// | `by_position` | Accepts a type with an incomplete layout in bincode or Postcard, or a stored Postcard type without a schema hash. Nodes do not compare the layouts of such a type unless it is a bincode type. A change of either type can be misread. |
 /// | `until understood "shop.v1.AddItem" => AddItemV1` | Sends the given older version to each peer that is not known to accept this version. |
 ///
 /// # Unknown fields in JSON, MessagePack and CBOR
@@ -96,27 +96,21 @@ use super::CodecEntry;
 /// `#[serde(other)]` would replace counts as an unknown field, with a path such as `status.Held`.
 /// In a `Result`, `Option` or `Vec` of messages, the path starts at the part.
 ///
-/// The check has these limits:
+/// Outside of states, rows and snapshots, a field whose default is not written, as with
+/// `skip_serializing_if = "Option::is_none"`, is never missing, because a peer that adds one field
+/// and omits an empty one sends the same bytes. Give such a field `#[serde(alias = "old_name")]`
+/// when you rename it, or it gets its default. A hand-written conversion that replaces a text is
+/// the type's own decision, which the check need not notice.
 ///
-/// - Outside of states, rows and snapshots, a rename to a field whose default is not written, as
-///   with `skip_serializing_if = "Option::is_none"`, goes unnoticed, because a peer that adds one
-///   field and omits an empty one sends the same bytes. Give the renamed field
-///   `#[serde(alias = "old_name")]`, or it gets its default.
-/// - A rename within the value of a field with `skip_serializing` needs an alias for that reason
-///   too.
-/// - Of the fields that are neither written back nor aliases, the check probes up to 128, as far as
-///   its work limit allows, and samples the rest. In a larger value, it can miss a rename where two
-///   structs differ only in `skip_serializing` or `skip_deserializing` fields.
-/// - An unknown field counts as renamed if more than 32 other records are written with a field of
-///   that name which they lacked, even if that field is computed or has an alias.
-/// - A value that the type reads but cannot write, such as a variant with `skip_serializing`, is
-///   refused if it has an unknown field. In a tagged enum or under `flatten`, the entries of a map
-///   that takes values of any type then look unknown, unless `ignore` lists the map. If neither
-///   build declares `evolve`, such a message is not checked, so a renamed field needs an alias.
-/// - A field with both `skip_deserializing` and `skip_serializing_if` looks unknown when it is
-///   written. The turn that would store it fails, unless `ignore` lists the field.
-/// - A variant is recognized by its name, so a catch-all variant whose name starts with a digit, or
-///   one that is implemented by hand, goes unnoticed.
+/// **A value that the check cannot clear is refused.** Add an alias, list the field in `ignore`, or
+/// use bincode if a value has one of the following:
+///
+/// - An unknown field within a field or variant with `skip_serializing`. There, the entries of a
+///   map that takes values of any type look unknown, unless `ignore` lists the map.
+/// - An unknown field whose name this build adds to more than 32 other records.
+/// - A field with both `skip_deserializing` and `skip_serializing_if`, which looks unknown. The
+///   turn that would store it fails.
+/// - More differences from this build's output than the check can probe in linear time.
 ///
 /// # Versions
 ///

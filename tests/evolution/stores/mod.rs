@@ -14,4 +14,5 @@ mod operator;
 mod rows;
 mod states;
 mod storage;
+mod uncleared_fields;
 mod without_layout;

@@ -434,13 +434,13 @@ fn value_that_cannot_be_written_again_is_refused_if_it_has_an_unknown_field() {
 
 /// A `Deposit` has an alias that a `Withdrawal` lacks, and their fields have the same names.
 #[derive(Serialize, Deserialize)]
-struct Deposit {
+pub(super) struct Deposit {
     #[serde(alias = "sum")]
     cents: f64,
 }
 
 #[derive(Default, Serialize, Deserialize)]
-struct Withdrawal {
+pub(super) struct Withdrawal {
     #[serde(default)]
     cents: f64,
 }
@@ -498,7 +498,7 @@ fn renamed_field_is_found_wherever_a_similar_type_has_an_alias() {
 
 /// Writes the same names as a `Withdrawal`, but still reads the old field.
 #[derive(Serialize, Deserialize)]
-struct Legacy {
+pub(super) struct Legacy {
     #[serde(default, rename = "sum", skip_serializing)]
     _sum: f64,
     #[serde(default)]
@@ -507,7 +507,7 @@ struct Legacy {
 
 /// Writes the same names as a `Withdrawal`, but reads no field.
 #[derive(Serialize, Deserialize)]
-struct Computed {
+pub(super) struct Computed {
     #[serde(skip_deserializing)]
     cents: f64,
 }
@@ -769,7 +769,7 @@ fn foreign_spellings_are_understood() {
 }
 
 #[track_caller]
-fn assert_accepted<T: Serialize + DeserializeOwned + Send + 'static>(
+pub(super) fn assert_accepted<T: Serialize + DeserializeOwned + Send + 'static>(
     ignored: &'static [&'static str],
     document: &Value,
 ) {
@@ -779,7 +779,10 @@ fn assert_accepted<T: Serialize + DeserializeOwned + Send + 'static>(
 }
 
 #[track_caller]
-fn assert_refused<T: Serialize + DeserializeOwned + Send + 'static>(path: &str, document: &Value) {
+pub(super) fn assert_refused<T: Serialize + DeserializeOwned + Send + 'static>(
+    path: &str,
+    document: &Value,
+) {
     for usage in [Usage::Stored, Usage::State] {
         let error = check::<T>(usage, &[], document).unwrap_err();
         assert!(error.contains(path), "{usage:?}: {error}");
@@ -787,7 +790,7 @@ fn assert_refused<T: Serialize + DeserializeOwned + Send + 'static>(path: &str, 
 }
 
 /// Checks a document in all three codecs, which must agree.
-fn check<T: Serialize + DeserializeOwned + Send + 'static>(
+pub(super) fn check<T: Serialize + DeserializeOwned + Send + 'static>(
     usage: Usage,
     ignored: &'static [&'static str],
     document: &Value,
@@ -799,7 +802,7 @@ fn check<T: Serialize + DeserializeOwned + Send + 'static>(
     json
 }
 
-fn check_bytes<T: Send + 'static, C: Codec<Named<T, C>>>(
+pub(super) fn check_bytes<T: Send + 'static, C: Codec<Named<T, C>>>(
     usage: Usage,
     ignored: &'static [&'static str],
     bytes: &[u8],
@@ -815,7 +818,7 @@ fn check_bytes<T: Send + 'static, C: Codec<Named<T, C>>>(
 /// A `T` as a message in the codec `C`.
 #[derive(Serialize, Deserialize)]
 #[serde(transparent)]
-struct Named<T, C>(T, #[serde(skip)] std::marker::PhantomData<fn() -> C>);
+pub(super) struct Named<T, C>(T, #[serde(skip)] std::marker::PhantomData<fn() -> C>);
 
 impl<T: Send + 'static, C: Codec<Self>> RemoteMessage for Named<T, C> {
     const MANIFEST: &'static str = "fields.v1.Named";

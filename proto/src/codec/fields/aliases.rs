@@ -3,7 +3,7 @@
 //! An alias tells where the output has the content of a field. It also lets one probe cover any
 //! number of records: if all of them read the alias, writing the new name instead has no effect.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::diff::{Place, Record, Stop, Visitor, hash};
 use super::probe::Probes;
@@ -72,8 +72,6 @@ impl<'a> Visitor<'a> for Learner<'a> {
 #[derive(Default)]
 pub(super) struct Suspects<'a> {
     groups: BTreeMap<u64, Group<'a>>,
-    /// One key for each combination of a dropped name with added names.
-    pub(super) examples: Marks,
 }
 
 /// The records with the same written, dropped and added names.
@@ -88,8 +86,6 @@ struct Group<'a> {
 pub(super) struct Rename<'a> {
     pub(super) old: Value<'a>,
     pub(super) new: Value<'a>,
-    /// Identifies the records with the same names.
-    pub(super) group: u64,
 }
 
 impl<'a> Suspects<'a> {
@@ -102,34 +98,30 @@ impl<'a> Suspects<'a> {
         group.dropped.entry(key.content()).or_default().push(key);
     }
 
-    /// Removes the keys that have a probe of their own. If keys of a kind remain, marks the first
-    /// key of that kind as the example from which their alias is learned.
-    pub(super) fn exclude(&mut self, marks: &mut Marks) {
+    /// Returns the first key of each combination of a dropped name with added names. The alias is
+    /// learned from that key.
+    pub(super) fn examples(&self) -> Marks {
         let mut firsts = BTreeMap::new();
-        let mut unmarked = BTreeSet::new();
-        for group in self.groups.values_mut() {
+        for group in self.groups.values() {
             let added = hash(Vec::from_iter(group.added.iter().map(|key| key.bytes)));
-            for (name, keys) in &mut group.dropped {
-                let Some(key) = keys.first() else { continue };
-                let first = firsts.entry((*name, added)).or_insert(key.start);
-                *first = key.start.min(*first);
-                keys.retain(|key| !marks.contains(&key.start));
-                unmarked.extend((!keys.is_empty()).then_some((*name, added)));
+            // Probing a few keys one by one is cheaper.
+            for (name, keys) in &group.dropped {
+                let [first, _, _, _, ..] = keys.as_slice() else { continue };
+                firsts.entry((*name, added)).or_insert(first.start);
             }
         }
-        self.examples = unmarked.iter().filter_map(|kind| firsts.get(kind).copied()).collect();
-        marks.extend(&self.examples);
+        firsts.into_values().collect()
     }
 
     /// Returns the keys that are aliases in some record, in the order of the input.
     pub(super) fn renames(&self, aliases: &Aliases) -> Vec<Rename<'a>> {
         let mut renames = Vec::new();
-        for (&group, Group { added, dropped }) in &self.groups {
+        for Group { added, dropped } in self.groups.values() {
             for keys in dropped.values() {
                 let Some(&first) = keys.first() else { continue };
                 let is_alias = |new: &&Value<'_>| aliases.get(first, **new) == Some(true);
                 if let Some(&new) = added.iter().find(is_alias) {
-                    renames.extend(keys.iter().map(|&old| Rename { old, new, group }));
+                    renames.extend(keys.iter().map(|&old| Rename { old, new }));
                 }
             }
         }

@@ -16,6 +16,8 @@ pub(super) enum Stop {
     Decided,
     /// The work would be out of proportion to the value.
     Exhausted,
+    /// A specimen lacks a difference that it was cut for.
+    Vanished,
 }
 
 /// A struct or a map of the input.
@@ -35,9 +37,8 @@ pub(super) struct Record<'a> {
     pub(super) names: u64,
     /// A hash of the dropped and the added names.
     pub(super) differences: u64,
-    /// A hash of what usually selects the record's type: the fields, the indexes in tuples and the
-    /// tags that lead to the record, and its own tag.
-    pub(super) position: u64,
+    /// Whether the output has no corresponding record, as in a field with `skip_serializing`.
+    pub(super) is_hidden: bool,
     /// Whether the output has a corresponding record, and neither record is too large for a struct.
     may_be_struct: bool,
 }
@@ -55,8 +56,8 @@ pub(super) struct Place<'a> {
     pub(super) may_be_field: bool,
     /// A hash of the names of the entry and of its ancestors.
     pub(super) path: u64,
-    /// The [position](Record::position) of the entry's value.
-    pub(super) position: u64,
+    /// See [`Record::is_hidden`].
+    pub(super) is_hidden: bool,
     /// A hash of the record's first written value, if that value may be the tag of an enum.
     pub(super) tag: u64,
 }
@@ -99,7 +100,7 @@ pub(super) fn compare<'a>(
     let budget = scan_budget(read.bytes.len() + written.map_or(0, |written| written.bytes.len()));
     let has_output = written.is_some();
     let mut walk = Walk { visitor, aliases, pairing, has_output, ancestors: Vec::new(), budget };
-    walk.value(read, written, Level { depth: 0, position: 0 })
+    walk.value(read, written, 0)
 }
 
 /// Returns how many bytes a walk over documents of this total length may scan.
@@ -138,36 +139,27 @@ struct Walk<'v, 'a> {
     budget: usize,
 }
 
-/// Where a value is.
-#[derive(Clone, Copy)]
-struct Level {
-    depth: usize,
-    /// See [`Record::position`].
-    position: u64,
-}
-
 impl<'a> Walk<'_, 'a> {
     fn value(
         &mut self,
         read: Value<'a>,
         written: Option<Value<'a>>,
-        level: Level,
+        depth: usize,
     ) -> Result<(), Stop> {
         if let Some(written) = written.filter(|written| may_replace_variant(read, *written)) {
             return self.visitor.changed(read, written, &self.ancestors);
         }
         let written_bytes = written.map_or(&[][..], |written| written.bytes);
         // No type reads beyond `MAX_DEPTH`, so a deeper value is inside an unknown field.
-        if !read.is_container() || read.bytes == written_bytes || level.depth > MAX_DEPTH {
+        if !read.is_container() || read.bytes == written_bytes || depth > MAX_DEPTH {
             return Ok(());
         }
         let remaining = self.budget.checked_sub(read.bytes.len() + written_bytes.len());
         self.budget = remaining.ok_or(Stop::Exhausted)?;
-        let level = Level { depth: level.depth + 1, ..level };
         if read.kind() == Kind::List {
-            self.list(read, written, level)
+            self.list(read, written, depth + 1)
         } else {
-            self.map(read, written, level)
+            self.map(read, written, depth + 1)
         }
     }
 
@@ -175,16 +167,14 @@ impl<'a> Walk<'_, 'a> {
         &mut self,
         read: Value<'a>,
         written: Option<Value<'a>>,
-        level: Level,
+        depth: usize,
     ) -> Result<(), Stop> {
         let elements = || written.into_iter().flat_map(Value::elements);
         // A written set is shorter if a catch-all variant has replaced several unknown variants.
         let first_text = elements().next().filter(|element| element.kind() == Kind::Text);
         let mut partner_of = self.partners(read.elements(), elements)?;
-        let may_be_tuple = read.elements().nth(MAX_TUPLE).is_none();
-        for (index, element) in read.elements().enumerate() {
-            let position = hash((level.position, may_be_tuple.then_some(index)));
-            self.value(element, partner_of(element).or(first_text), Level { position, ..level })?;
+        for element in read.elements() {
+            self.value(element, partner_of(element).or(first_text), depth)?;
         }
         Ok(())
     }
@@ -193,13 +183,14 @@ impl<'a> Walk<'_, 'a> {
         &mut self,
         read: Value<'a>,
         written: Option<Value<'a>>,
-        level: Level,
+        depth: usize,
     ) -> Result<(), Stop> {
         let entries = Vec::from_iter(written.into_iter().flat_map(Value::entries));
         let by_name: BTreeMap<_, _> = entries.iter().map(|it| (it.name(), it.value)).collect();
         let entries =
             if self.has_output { written.map(|_| entries) } else { Some(read.entries().collect()) };
-        let record = Record::new(read, &by_name, entries, level.position);
+        let is_hidden = written.is_none_or(|written| written.kind() != Kind::Map);
+        let record = Record { is_hidden, ..Record::new(read, &by_name, entries) };
         self.visitor.record(&record, &self.ancestors)?;
         let parent = self.ancestors.last().map(|parent| parent.path);
         let tag = record.written.first().map(|it| it.value).filter(|it| is_identifier(*it));
@@ -217,15 +208,14 @@ impl<'a> Walk<'_, 'a> {
                 None => record.find_content(entry, self.aliases),
                 Some(partner) => Content::Found(partner),
             };
-            let may_be_field = record.may_be_field(entry);
             let place = Place {
                 record: read,
                 entry,
                 is_written: partner.is_some(),
                 is_ambiguous: matches!(content, Content::Ambiguous),
-                may_be_field,
+                may_be_field: record.may_be_field(entry),
                 path: hash((parent, entry.name())),
-                position: hash((record.position, may_be_field.then(|| entry.name()))),
+                is_hidden,
                 tag,
             };
             if partner.is_none() {
@@ -234,12 +224,13 @@ impl<'a> Walk<'_, 'a> {
                 }
                 partner = match content {
                     Content::Found(content) => Some(content),
+                    Content::Hidden => None,
                     _ if has_content(entry.value) => partner_of(entry.value),
                     _ => None,
                 };
             }
             self.ancestors.push(place);
-            self.value(entry.value, partner, Level { position: place.position, ..level })?;
+            self.value(entry.value, partner, depth)?;
             self.ancestors.pop();
         }
         Ok(())
@@ -274,7 +265,6 @@ impl<'a> Record<'a> {
         read: Value<'a>,
         by_name: &BTreeMap<&'a [u8], Value<'a>>,
         written: Option<Vec<Entry<'a>>>,
-        position: u64,
     ) -> Self {
         let mut absent = by_name.clone();
         let mut dropped = Vec::new();
@@ -293,14 +283,13 @@ impl<'a> Record<'a> {
         let names = |entries: &[Entry<'a>]| {
             entries.iter().fold(0, |sum: u64, entry| sum.wrapping_add(hash(entry.name())))
         };
-        let tag = written.first().map(|first| first.value).filter(|value| may_be_tag(*value));
         Self {
             value: read,
             added_by_value: by_value(&added),
             dropped_by_value: by_value(&dropped),
             names: names(&written),
             differences: hash([names(&dropped), names(&added)]),
-            position: hash((position, tag.map(Value::content))),
+            is_hidden: false,
             written,
             added,
             dropped,
@@ -315,25 +304,29 @@ impl<'a> Record<'a> {
 
     /// Returns whether the value of a dropped entry reappears under another name, and not only
     /// because another dropped entry has the same value.
-    pub(super) fn keeps_value(&self, entry: Entry<'_>) -> bool {
+    fn keeps_value(&self, entry: Entry<'_>) -> bool {
         let copies =
             |all: &[Entry<'_>]| all.iter().filter(|it| it.value.bytes == entry.value.bytes).count();
         copies(&self.added) >= copies(&self.dropped)
     }
 
-    /// Finds the content of a dropped field, if the record has several aliases or new fields.
+    /// Returns whether the record has only respelled keys: each added value is that of a dropped
+    /// entry, and the value of `entry` is among them.
+    pub(super) fn only_respells(&self, entry: Entry<'_>) -> bool {
+        self.may_be_struct
+            && self.keeps_value(entry)
+            && self.added.iter().all(|it| self.dropped_by_value.contains_key(it.value.bytes))
+    }
+
+    /// Finds the content of a dropped field, which the output has only under an alias.
     fn find_content(&self, entry: Entry<'a>, aliases: &Aliases) -> Content<'a> {
         if !has_content(entry.value) || !self.may_be_field(entry) {
-            return Content::InOrder;
-        }
-        let dropped = self.dropped.iter().filter(|it| has_content(it.value)).count();
-        if dropped * self.added_contents().count() <= 1 {
             return Content::InOrder;
         }
         if self.keeps_value(entry) {
             return Content::Found(entry.value);
         }
-        let mut content = Content::InOrder;
+        let mut content = Content::Hidden;
         for added in self.added_contents() {
             match aliases.get(entry.key, added.key) {
                 Some(true) => return Content::Found(added.value),
@@ -354,6 +347,8 @@ enum Content<'a> {
     Found(Value<'a>),
     /// Under the next added key, if anywhere.
     InOrder,
+    /// Nowhere.
+    Hidden,
     /// See [`Place::is_ambiguous`].
     Ambiguous,
 }
@@ -363,14 +358,17 @@ pub(super) fn has_content(value: Value<'_>) -> bool {
     value.is_container() && !value.is_empty()
 }
 
-/// Returns whether `written` may be a catch-all variant that has replaced `read`. A written text
-/// that starts with a digit is more likely a time or a version that the type has renewed.
+/// Returns whether `written` may be a catch-all variant that has replaced `read`.
 fn may_replace_variant(read: Value<'_>, written: Value<'_>) -> bool {
     read.kind() == Kind::Text
         && written.kind() == Kind::Text
         && written.content() != read.content()
         && read.bytes.len() <= MAX_VARIANT_BYTES
-        && !written.content().first().is_some_and(u8::is_ascii_digit)
+}
+
+/// Returns whether a text looks like a time, a number or a version.
+pub(super) fn starts_with_digit(text: Value<'_>) -> bool {
+    text.content().first().is_some_and(u8::is_ascii_digit)
 }
 
 const MAX_VARIANT_BYTES: usize = 128;
@@ -378,8 +376,6 @@ const MAX_IDENTIFIER_BYTES: usize = 64;
 const MAX_IDENTIFIER_DIGITS: usize = 4;
 /// The number of entries beyond which a record is taken for a map.
 const MAX_FIELDS: usize = 128;
-/// The length of the longest tuple that serde supports.
-const MAX_TUPLE: usize = 16;
 pub(super) const MAX_DEPTH: usize = 128;
 /// How often a walk may scan each byte. A byte is scanned once for each enclosing container.
 const SCANS: usize = 16;

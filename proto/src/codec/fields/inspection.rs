@@ -6,7 +6,6 @@ use super::diff::{Place, Record, Stop, Visitor, hash};
 use super::inspect::{Finding, MAX_PATHS, Rule};
 use super::probe::{Probes, Reading, name_of, text_of};
 use super::shapes::Marks;
-use super::survey::{Added, MAX_MOVES};
 use super::syntax::Value;
 
 /// The entries that count as unread once a probe has shown that one entry is unread.
@@ -18,12 +17,14 @@ pub(super) enum Scope {
     Entry,
 }
 
+/// The path of the first unknown field with each name, if the field's own record lacks nothing.
+pub(super) type Strays = BTreeMap<Vec<u8>, String>;
+
 pub(super) struct Inspection<'a> {
     rule: Rule,
     scope: Scope,
     ignored: &'a [String],
     probes: Probes<'a>,
-    added: Added<'a>,
     marks: &'a Marks,
     /// The scopes of unknown fields, whose content needs no inspection.
     unknown: BTreeSet<u64>,
@@ -33,6 +34,11 @@ pub(super) struct Inspection<'a> {
     missing: BTreeMap<usize, Option<String>>,
     /// Whether each probed ancestor belongs to a map, by the offset of its key.
     in_map: BTreeMap<usize, bool>,
+    /// Whether all keys of each probed record are read, by the offset of the record.
+    closed: BTreeMap<usize, bool>,
+    /// The number of marked keys and texts that were reached.
+    pub(super) visited: usize,
+    pub(super) strays: Strays,
     pub(super) finding: Option<Finding>,
 }
 
@@ -56,7 +62,7 @@ impl<'a> Visitor<'a> for Inspection<'a> {
         if self.is_computed(ancestors) || is_listed(self.ignored, place, ancestors) {
             return Ok(false);
         }
-        if self.marks.contains(&place.entry.key.start) {
+        if self.needs_probe(place)? {
             self.unknown.remove(&self.scope.of(place));
             if self.rule == Rule::Renamed {
                 self.check_renamed(record, place, ancestors)?;
@@ -70,12 +76,14 @@ impl<'a> Visitor<'a> for Inspection<'a> {
     fn changed(
         &mut self,
         read: Value<'a>,
-        _: Value<'a>,
+        written: Value<'a>,
         ancestors: &[Place<'a>],
     ) -> Result<(), Stop> {
-        if self.marks.contains(&read.start)
+        let is_marked = self.marks.contains(&read.start);
+        self.visited += usize::from(is_marked);
+        if is_marked
             && !self.is_computed(ancestors)
-            && self.probes.is_unknown_variant(read)?
+            && self.probes.is_unknown_variant(read, written)?
         {
             self.report_variant(read, ancestors)?;
         }
@@ -89,7 +97,6 @@ impl<'a> Inspection<'a> {
         scope: Scope,
         ignored: &'a [String],
         probes: Probes<'a>,
-        added: Added<'a>,
         marks: &'a Marks,
     ) -> Self {
         Self {
@@ -97,14 +104,30 @@ impl<'a> Inspection<'a> {
             scope,
             ignored,
             probes,
-            added,
             marks,
             unknown: BTreeSet::new(),
             computed: BTreeSet::new(),
             missing: BTreeMap::new(),
             in_map: BTreeMap::new(),
+            closed: BTreeMap::new(),
+            visited: 0,
+            strays: Strays::new(),
             finding: None,
         }
+    }
+
+    /// In the scope of entries, one mark stands for all keys of a record that do not look like
+    /// fields, because a single probe clears all keys of a map.
+    fn needs_probe(&mut self, place: Place<'a>) -> Result<bool, Stop> {
+        let is_marked = self.marks.contains(&place.entry.key.start);
+        self.visited += usize::from(is_marked);
+        if place.may_be_field || matches!(self.scope, Scope::Path) {
+            return Ok(is_marked);
+        }
+        if is_marked && !self.closed.contains_key(&place.record.start) {
+            self.closed.insert(place.record.start, self.probes.reads_every_key(place)?);
+        }
+        Ok(self.closed.get(&place.record.start) == Some(&false))
     }
 
     fn is_computed(&self, ancestors: &[Place<'a>]) -> bool {
@@ -146,7 +169,7 @@ impl<'a> Inspection<'a> {
         if paths.len() < MAX_PATHS { Ok(()) } else { Err(Stop::Decided) }
     }
 
-    /// Refuses an unknown field if its record lacks a field, or if another record lacks its name.
+    /// Refuses an unknown field if its record lacks a field, or is not written back.
     fn check_renamed(
         &mut self,
         record: &Record<'a>,
@@ -158,18 +181,11 @@ impl<'a> Inspection<'a> {
             self.finding = Some(Finding::Renamed { unknown, missing });
             return Err(Stop::Decided);
         }
-        // The records are removed, because their probes concern every field of this name.
-        let others = self.added.remove(place.entry.name()).unwrap_or_default();
-        for &(other, added) in &others {
-            if self.probes.is_missing(other, added)? {
-                self.finding = Some(Finding::Renamed { unknown, missing: name_of(added) });
-                return Err(Stop::Decided);
-            }
-        }
-        if others.len() > MAX_MOVES {
-            self.finding = Some(Finding::MaybeMoved(unknown));
+        if record.is_hidden {
+            self.finding = Some(Finding::Unwritten(unknown));
             return Err(Stop::Decided);
         }
+        self.strays.entry(place.entry.name().to_vec()).or_insert(unknown);
         Ok(())
     }
 
@@ -225,6 +241,30 @@ impl<'a> Inspection<'a> {
             }
         }
         Ok(Some(path))
+    }
+}
+
+/// Probes whether one of the marked records lacks the field with a name.
+pub(super) struct Destinations<'a> {
+    pub(super) probes: Probes<'a>,
+    pub(super) marks: &'a Marks,
+    pub(super) name: &'a [u8],
+    pub(super) missing: Option<String>,
+}
+
+impl<'a> Visitor<'a> for Destinations<'a> {
+    fn record(&mut self, record: &Record<'a>, _: &[Place<'a>]) -> Result<(), Stop> {
+        if self.missing.is_some() || !self.marks.contains(&record.value.start) {
+            return Ok(());
+        }
+        if let Some(&added) = record.added.iter().find(|added| added.name() == self.name) {
+            self.missing = self.probes.is_missing(record.value, added)?.then(|| name_of(added));
+        }
+        Ok(())
+    }
+
+    fn dropped(&mut self, _: &Record<'a>, _: Place<'a>, _: &[Place<'a>]) -> Result<bool, Stop> {
+        Ok(true)
     }
 }
 

@@ -13,8 +13,8 @@
 //! 3. A field that differs is *probed*: a copy of the input is changed in that field, and decoded
 //!    again. One field of each shape is probed, in a short copy of the input.
 //! 4. If a field is an alias, one more probe confirms the alias for all records together.
-//! 5. Records of one shape may have different types, so the other differences are probed one by
-//!    one, with the work that remains.
+//! 5. Records of one shape may have different types, so every other difference is probed too, in a
+//!    copy of the input that has only a few records.
 //!
 //! The work is limited, and a value that needs more is refused. For a follower's records, and for
 //! messages of which only the writer declares `evolve`, the check precedes decoding, and costs one
@@ -29,9 +29,10 @@ mod diff;
 mod inspect;
 mod inspection;
 mod order;
-mod positions;
+mod pending;
 mod probe;
 mod reencode;
+mod search;
 mod shapes;
 mod specimen;
 mod survey;
@@ -162,11 +163,7 @@ impl FieldCheck {
                 // tellwire keeps its own messages compatible.
                 let is_exempt = usage == Usage::Message && manifest.starts_with("tellwire.v");
                 let local = find(codec, manifest).filter(|_| !is_exempt)?;
-                let is_marked = local.evolution.is_marked
-                    || parse(format).any(|it| it.manifest == manifest && it.is_marked);
-                let mut checked = Checked::new(local, syntax)?;
-                checked.reader.accepts_unwritable = usage == Usage::Message && !is_marked;
-                Some(checked)
+                Checked::new(local, syntax)
             };
             match &shape {
                 Some(shape) => types.extend(shape.manifests().into_iter().filter_map(checked)),
@@ -213,10 +210,7 @@ impl Checked {
     fn new(local: Descriptor, syntax: Syntax) -> Option<Self> {
         let reencode = local.reencode?;
         let ignored = local.evolution.ignored.iter().map(|path| path.trim().to_owned()).collect();
-        Some(Self {
-            local,
-            reader: Reader { syntax, reencode, ignored, accepts_unwritable: false },
-        })
+        Some(Self { local, reader: Reader { syntax, reencode, ignored } })
     }
 
     fn inspect(&self, rule: Rule, bytes: &[u8]) -> Option<Found<'_>> {
@@ -258,12 +252,19 @@ fn describe(finding: &Finding, manifest: &str) -> String {
                  it, or add `ignore(\"{unknown}\")` if the field was removed"
             )
         }
-        Finding::Undecided => {
-            "the value differs in too many ways from what this build writes, so a \
-            lost field cannot be ruled out; split the value, write the fields as this build does, \
-            or give the changed type a new version"
-                .to_owned()
+        Finding::Unwritten(unknown) => {
+            let unknown = short(unknown);
+            format!(
+                "`{unknown}` is present but unknown, in a value that this build does not write \
+                 back; add an alias if it was renamed, or add `ignore(\"{unknown}\")`"
+            )
         }
+        Finding::Undecided(path) => format!(
+            "the value differs in too many ways from what this build writes, so the loss of {} \
+             cannot be ruled out; add an alias or `ignore(…)`, split the value, use bincode, or \
+             give the type a new version",
+            path.as_ref().map_or("a field".to_owned(), |path| format!("`{}`", short(path))),
+        ),
     }
 }
 

@@ -3,10 +3,10 @@
 use std::cell::Cell;
 
 use super::aliases::Rename;
-use super::diff::{Place, Stop};
+use super::diff::{Place, Stop, starts_with_digit};
 use super::reencode::{Reencode, When};
 use super::syntax::{Entry, Kind, Value};
-use crate::codec::guard::watch_ignored;
+use crate::codec::guard::{MARKER, watch_ignored};
 use crate::codec::{CodecFault, catch_panic};
 
 pub(super) struct Probes<'a> {
@@ -56,11 +56,29 @@ impl<'a> Probes<'a> {
             return Ok(Reading::Read);
         }
         let (written, ignored) = watch_ignored(|| self.replace(key, &key.syntax.text(MARKER)));
-        if self.is_affected(written?)? || self.written.is_none() && self.takes_any_value(place)? {
+        if self.is_affected(written?)? || place.is_hidden && self.takes_any_value(place)? {
             return Ok(Reading::Read);
         }
         let parent = ignored.paths.iter().find_map(|path| path.strip_suffix(MARKER));
         Ok(Reading::Unread(parent.map(|parent| format!("{parent}{}", name_of(place.entry)))))
+    }
+
+    /// Returns whether an unknown key affects the record of an entry, as it does in a map. Such a
+    /// record has no unknown fields.
+    pub(super) fn reads_every_key(&mut self, place: Place<'_>) -> Result<bool, Stop> {
+        let Place { record, entry, .. } = place;
+        let other = place.is_hidden.then(|| other_type(entry.value));
+        let value = other.as_deref().unwrap_or(entry.value.bytes);
+        let written = self.add(record, [&record.syntax.text(MARKER), value])?;
+        Ok(written.is_none_or(|written| has_marker(&written)))
+    }
+
+    /// Returns whether the type reads any of the containers, which are in the order of the input.
+    pub(super) fn reads_any<'v>(
+        &mut self,
+        containers: impl Iterator<Item = Value<'v>>,
+    ) -> Result<bool, Stop> {
+        self.is_affected_by_all(containers.map(|container| (container, other_type(container))))
     }
 
     /// Returns whether the type would read the field `added` if `record` had that field. A computed
@@ -84,29 +102,20 @@ impl<'a> Probes<'a> {
         Ok(self.replace(record, &record.syntax.map(entries.map(Entry::encoded)))?.is_some())
     }
 
-    /// Returns a rename that affects decoding, and whose key is therefore no alias in its record.
-    pub(super) fn find_false_alias<'r>(
-        &mut self,
-        mut renames: &[Rename<'r>],
-    ) -> Result<Option<Rename<'r>>, Stop> {
-        if renames.is_empty() || !self.is_affected_by(renames)? {
-            return Ok(None);
-        }
-        while renames.len() > 1 {
-            let (left, right) = renames.split_at(renames.len() / 2);
-            renames = if self.is_affected_by(left)? { left } else { right };
-        }
-        Ok(renames.first().copied())
-    }
-
     /// Returns whether the output has lost `text`, and the type reads an arbitrary text in the same
     /// way, as a variant with `#[serde(other)]` does.
-    pub(super) fn is_unknown_variant(&mut self, text: Value<'_>) -> Result<bool, Stop> {
+    pub(super) fn is_unknown_variant(
+        &mut self,
+        text: Value<'_>,
+        replacement: Value<'_>,
+    ) -> Result<bool, Stop> {
         let written = self.replace(text, &text.syntax.text(MARKER))?;
         let count =
             |all: &[u8]| all.windows(text.bytes.len()).filter(|it| *it == text.bytes).count();
         Ok(!self.is_affected(written)?
-            && count(self.written.unwrap_or_default()) < count(self.document))
+            && count(self.written.unwrap_or_default()) < count(self.document)
+            // A type may renew a time or a version, whatever text it has read.
+            && (!starts_with_digit(replacement) || self.is_variant(text)?))
     }
 
     /// Returns whether the key of an entry that the type reads is an unknown variant. Removing
@@ -124,7 +133,7 @@ impl<'a> Probes<'a> {
     /// Returns whether an entry that the type reads belongs to a map rather than to a struct.
     pub(super) fn is_in_map(&mut self, place: Place<'_>) -> Result<bool, Stop> {
         let Place { record, entry, .. } = place;
-        if self.written.is_none() {
+        if place.is_hidden {
             return Ok(self.add(record, entry.encoded())?.is_some());
         }
         let renamed = self.replace(entry.key, &record.syntax.text(MARKER))?;
@@ -145,12 +154,41 @@ impl<'a> Probes<'a> {
                 && self.replace(record, &record.syntax.list(&text))?.is_some())
     }
 
-    fn is_affected_by(&mut self, renames: &[Rename<'_>]) -> Result<bool, Stop> {
+    /// Returns whether the type reads a text as the name of a variant. The guard cannot see a
+    /// buffered name, but serde then also accepts an index for a tag, and a map for a unit variant.
+    fn is_variant(&mut self, text: Value<'_>) -> Result<bool, Stop> {
+        let syntax = text.syntax;
+        let marker = syntax.text(MARKER);
+        let (written, seen) = watch_ignored(|| self.replace(text, &marker));
+        if written?.is_some() && seen.has_marker
+            || self.replace(text, syntax.large_index())?.is_some()
+        {
+            return Ok(true);
+        }
+        let Some(unit) = syntax.unit() else {
+            // A buffered string also accepts bytes, and an enum does not.
+            return Ok(seen.has_buffered && self.replace(text, EMPTY_CBOR_BYTES)?.is_none());
+        };
+        let variant = syntax.map([[marker.as_slice(), unit]].into_iter());
+        Ok(self.replace(text, &variant)?.is_some())
+    }
+
+    /// Returns whether one of the keys is no alias in its record.
+    pub(super) fn is_affected_by(&mut self, renames: &[Rename<'_>]) -> Result<bool, Stop> {
+        self.is_affected_by_all(renames.iter().map(|rename| (rename.old, rename.new.bytes)))
+    }
+
+    /// Probes replacements together, except for those within an earlier one.
+    fn is_affected_by_all<'v>(
+        &mut self,
+        replacements: impl Iterator<Item = (Value<'v>, impl AsRef<[u8]>)>,
+    ) -> Result<bool, Stop> {
         let mut document = Vec::with_capacity(self.document.len());
         let mut start = 0;
-        for Rename { old, new, .. } in renames {
-            document.extend_from_slice(self.document.get(start..old.start).unwrap_or_default());
-            document.extend_from_slice(new.bytes);
+        for (old, new) in replacements {
+            let Some(before) = self.document.get(start..old.start) else { continue };
+            document.extend_from_slice(before);
+            document.extend_from_slice(new.as_ref());
             start = old.start + old.bytes.len();
         }
         document.extend_from_slice(self.document.get(start..).unwrap_or_default());
@@ -205,7 +243,12 @@ impl Budget {
         Self { probes: Cell::new(MAX_PROBES), bytes: Cell::new(bytes) }
     }
 
-    fn charge(&self, bytes: usize) -> Result<(), Stop> {
+    /// Returns a budget for probes of short specimens, whose number grows with the bytes.
+    pub(super) fn for_specimens(bytes: usize) -> Self {
+        Self { probes: Cell::new(bytes / MIN_SPECIMEN_BYTES), bytes: Cell::new(bytes) }
+    }
+
+    pub(super) fn charge(&self, bytes: usize) -> Result<(), Stop> {
         self.probes.set(self.probes.get().checked_sub(1).ok_or(Stop::Exhausted)?);
         self.bytes.set(self.bytes.get().checked_sub(bytes).ok_or(Stop::Exhausted)?);
         Ok(())
@@ -241,7 +284,8 @@ fn has_marker(bytes: &[u8]) -> bool {
     bytes.windows(MARKER.len()).any(|window| window == MARKER.as_bytes())
 }
 
-/// A text that no value contains by chance.
-const MARKER: &str = "tellwireprobeqzx";
+const EMPTY_CBOR_BYTES: &[u8] = &[0x40];
 const MAX_NAME_BYTES: usize = 256;
 const MAX_PROBES: usize = 1024;
+/// The length whose decoding costs about as much as the preparation of a probe.
+const MIN_SPECIMEN_BYTES: usize = 128;

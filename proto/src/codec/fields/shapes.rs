@@ -6,9 +6,8 @@
 //! indicate another type, so one difference is chosen for each value of each feature. A feature
 //! with more values than a type would declare is data, such as an ID or the key of a map.
 //!
-//! A chosen difference may be an alias that another record of its class lacks, so the keys that are
-//! not chosen are kept as [`Suspects`], and probed all at once. The differences that no alias
-//! explains are left to [`Positions`].
+//! The chosen differences find most violations quickly, but prove nothing about the others. Those
+//! are kept as [`Pending`], and the keys that may be aliases also as [`Suspects`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -17,8 +16,8 @@ use super::aliases::Suspects;
 use super::diff::{Place, Record, Stop, Visitor, hash, is_identifier};
 use super::inspect::Rule;
 use super::inspection::is_listed;
-use super::positions::Positions;
-use super::survey::Added;
+use super::pending::Pending;
+use super::survey::Survey;
 use super::syntax::{Entry, Value};
 
 /// The offsets of the keys, records and texts that are probed.
@@ -28,13 +27,11 @@ pub(super) type Marks = BTreeSet<usize>;
 pub(super) struct Shapes<'s, 'a> {
     rule: Rule,
     ignored: &'s [String],
-    added: &'s Added<'a>,
+    survey: &'s Survey<'a>,
     classes: BTreeMap<u64, Class>,
     marks: Marks,
     suspects: Suspects<'a>,
-    positions: &'s mut Positions<'a>,
-    /// The dropped names for which the records that lack the name are marked.
-    moved: BTreeSet<&'a [u8]>,
+    pending: Pending<'a>,
     /// The number of features that may still be looked up.
     work_left: usize,
     /// The number of values of features that may still be stored.
@@ -75,33 +72,30 @@ impl<'s, 'a> Shapes<'s, 'a> {
     pub(super) fn new(
         rule: Rule,
         ignored: &'s [String],
-        added: &'s Added<'a>,
+        survey: &'s Survey<'a>,
         document: Value<'a>,
-        positions: &'s mut Positions<'a>,
     ) -> Self {
         Self {
             rule,
             ignored,
-            added,
+            survey,
             classes: BTreeMap::new(),
             marks: Marks::new(),
             suspects: Suspects::default(),
-            positions,
-            moved: BTreeSet::new(),
+            pending: Pending::default(),
             work_left: document.bytes.len().saturating_mul(WORK_PER_BYTE).saturating_add(FREE_WORK),
             room: MAX_VALUES,
         }
     }
 
-    /// Returns the differences to probe one by one, and the remaining keys that may be aliases.
-    pub(super) fn finish(mut self) -> (Marks, Suspects<'a>) {
+    /// Returns the differences to probe first, the keys that may be aliases, and all differences.
+    pub(super) fn finish(mut self) -> (Marks, Suspects<'a>, Pending<'a>) {
         for (feature, firsts) in self.classes.into_values().flat_map(|class| class.features) {
             if feature.telling_counts().contains(&firsts.len()) {
                 self.marks.extend(firsts.into_values());
             }
         }
-        self.suspects.exclude(&mut self.marks);
-        (self.marks, self.suspects)
+        (self.marks, self.suspects, self.pending)
     }
 
     fn note_entry(
@@ -177,8 +171,7 @@ impl<'a> Visitor<'a> for Shapes<'_, 'a> {
                 self.note_entry(record.value.start, difference, ancestors)?;
             }
             if record.added.iter().any(|it| !record.dropped_by_value.contains_key(it.value.bytes)) {
-                let position = hash((record.position, record.names, record.differences));
-                self.positions.insert(position, record.value.start, None);
+                self.pending.insert(record.value);
             }
         }
         Ok(())
@@ -194,23 +187,21 @@ impl<'a> Visitor<'a> for Shapes<'_, 'a> {
             return Ok(false);
         }
         let entry = place.entry;
-        let moved_to = self.added.get(entry.name()).filter(|_| self.rule == Rule::Renamed);
-        if let Some(others) = moved_to.filter(|_| self.moved.insert(entry.name())) {
-            self.marks.extend(others.iter().map(|(other, _)| other.start));
-        }
-        if self.rule != Rule::Renamed || !record.added.is_empty() || moved_to.is_some() {
+        let may_have_moved = self.survey.added.contains_key(entry.name());
+        let is_hidden = record.is_hidden && !self.survey.hidden.is_empty();
+        if self.rule != Rule::Renamed || !record.added.is_empty() || may_have_moved || is_hidden {
             let twin = record.added_by_value.get(entry.value.bytes).copied();
             let difference = Difference { record, entry, twin, is_added: false };
             self.note_entry(entry.key.start, difference, ancestors)?;
-            let may_be_alias = place.may_be_field && !record.added.is_empty();
+            // The probe of all aliases also passes an unknown field beside a computed field,
+            // which is harmless only if no other field can have replaced the unknown field.
+            let is_simple = self.rule == Rule::Renamed && record.added.len() == 1;
+            let may_be_alias = is_simple && place.may_be_field && !may_have_moved;
             if may_be_alias && twin.is_none() && !entry.value.is_empty() {
                 self.suspects.insert(record, entry.key);
             }
-            // An empty value is misread only if another field gets its default instead.
-            let matters = !entry.value.is_empty() || !record.added.is_empty();
-            if place.may_be_field && matters && !record.keeps_value(entry) {
-                let position = hash((place.position, record.names, record.differences));
-                self.positions.insert(position, entry.key.start, moved_to.map(|_| entry.name()));
+            if !record.only_respells(entry) {
+                self.pending.insert_key(place);
             }
         }
         Ok(true)
@@ -225,8 +216,7 @@ impl<'a> Visitor<'a> for Shapes<'_, 'a> {
         if self.rule == Rule::Renamed {
             return Ok(());
         }
-        let position = ancestors.last().map(|parent| parent.position);
-        self.positions.insert(hash((position, written.bytes)), read.start, None);
+        self.pending.insert_text(read);
         let field = ancestors.last().filter(|it| it.may_be_field).map(|it| it.entry.name());
         let texts =
             [(Feature::Name, hash(read.bytes)), (Feature::Replacement, hash(written.bytes))];

@@ -9,10 +9,14 @@ use super::diff::{MAX_DEPTH, scan_budget};
 use super::shapes::Marks;
 use super::syntax::{Entry, Kind, Value};
 
+#[derive(Default)]
 pub(super) struct Specimen {
     pub(super) bytes: Vec<u8>,
     /// The marks, as offsets in `bytes`.
     pub(super) marks: Marks,
+    /// The offsets of the containers that have lost elements. If the type accepts the specimen,
+    /// they are collections, which may be shortened further.
+    pub(super) collections: Marks,
 }
 
 /// The sizes beyond which the parts of a value are shortened.
@@ -33,10 +37,15 @@ impl Cut {
     ];
 
     /// Returns `None` if the work would be out of proportion to the document.
-    pub(super) fn apply(self, document: Value<'_>, marks: &Marks) -> Option<Specimen> {
-        let specimen = Specimen { bytes: Vec::new(), marks: Marks::new() };
+    pub(super) fn apply(
+        self,
+        document: Value<'_>,
+        marks: &Marks,
+        collections: &Marks,
+    ) -> Option<Specimen> {
+        let specimen = Specimen::default();
         let budget = scan_budget(document.bytes.len());
-        let mut copier = Copier { cut: self, marks, specimen, budget };
+        let mut copier = Copier { cut: self, marks, collections, specimen, budget };
         copier.value(document, 0)?;
         Some(copier.specimen)
     }
@@ -45,6 +54,7 @@ impl Cut {
 struct Copier<'m> {
     cut: Cut,
     marks: &'m Marks,
+    collections: &'m Marks,
     specimen: Specimen,
     /// The number of bytes that may still be scanned.
     budget: usize,
@@ -67,7 +77,8 @@ impl Copier<'_> {
 
     /// Keeps the first element too, because an empty list may be invalid or omitted.
     fn list(&mut self, list: Value<'_>, depth: usize) -> Option<()> {
-        let is_whole = list.elements().nth(self.cut.elements).is_none();
+        let is_short = list.elements().nth(self.cut.elements).is_none();
+        let is_whole = !self.note_collection(list, is_short);
         let is_kept =
             |(index, it): &(usize, Value<'_>)| is_whole || *index == 0 || self.has_mark(*it);
         let kept = Vec::from_iter(list.elements().enumerate().filter(is_kept).map(|(_, it)| it));
@@ -82,9 +93,10 @@ impl Copier<'_> {
 
     /// Keeps all entries of a record that is probed, because an omitted entry would seem missing.
     fn map(&mut self, map: Value<'_>, depth: usize) -> Option<()> {
-        let is_whole = map.entries().nth(self.cut.entries).is_none()
-            || self.marks.contains(&map.start)
-            || map.entries().any(|entry| self.has_mark(entry.key));
+        let is_short = map.entries().nth(self.cut.entries).is_none();
+        let is_whole = self.marks.contains(&map.start)
+            || map.entries().any(|entry| self.has_mark(entry.key))
+            || !self.note_collection(map, is_short);
         let is_kept =
             |(index, it): &(usize, Entry<'_>)| is_whole || *index == 0 || self.has_mark(it.value);
         let kept = Vec::from_iter(map.entries().enumerate().filter(is_kept).map(|(_, it)| it));
@@ -98,6 +110,13 @@ impl Copier<'_> {
         }
         self.push(map.syntax.close(Kind::Map));
         Some(())
+    }
+
+    /// Returns whether a container is shortened, and notes its offset if so.
+    fn note_collection(&mut self, container: Value<'_>, is_short: bool) -> bool {
+        let is_collection = !is_short || self.collections.contains(&container.start);
+        self.specimen.collections.extend(is_collection.then_some(self.specimen.bytes.len()));
+        is_collection
     }
 
     fn has_mark(&self, value: Value<'_>) -> bool {

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::diff::{Place, Record, Stop, Visitor, has_content};
+use super::diff::{Place, Record, Stop, Visitor, has_content, starts_with_digit};
 use super::shapes::Marks;
-use super::syntax::{Entry, Value};
+use super::syntax::Value;
 
 /// The differences of a value, which are found without probes.
 #[derive(Default)]
@@ -15,6 +15,8 @@ pub(super) struct Survey<'a> {
     pub(super) has_dropped: bool,
     pub(super) has_changed: bool,
     pub(super) added: Added<'a>,
+    /// The outermost values that contain [hidden](Record::is_hidden) records, by their offsets.
+    pub(super) hidden: BTreeMap<usize, Value<'a>>,
     /// The first [ambiguous](Place::is_ambiguous) key, by its name and its record's differences.
     pub(super) ambiguous: BTreeMap<(&'a [u8], u64), usize>,
     /// Up to `MAX_DISPLACED + 1` texts and keys of containers that the output lacks in their place.
@@ -23,8 +25,8 @@ pub(super) struct Survey<'a> {
     has_unpaired: bool,
 }
 
-/// For each name that this build adds, the records that lack it, up to `MAX_MOVES + 1` of them.
-pub(super) type Added<'a> = BTreeMap<&'a [u8], Vec<(Value<'a>, Entry<'a>)>>;
+/// For each name that this build adds, the offsets of up to `MAX_MOVES + 1` records that lack it.
+pub(super) type Added<'a> = BTreeMap<&'a [u8], Vec<usize>>;
 
 impl<'a> Survey<'a> {
     pub(super) fn of_marks(marks: &'a Marks) -> Self {
@@ -58,11 +60,16 @@ impl<'a> Visitor<'a> for Survey<'a> {
     fn record(&mut self, record: &Record<'a>, ancestors: &[Place<'a>]) -> Result<(), Stop> {
         let is_written = ancestors.last().is_none_or(|parent| parent.is_written);
         self.has_unpaired |= is_written && record.written.is_empty() && has_content(record.value);
+        if record.is_hidden && has_content(record.value) && self.marks.is_none() {
+            let field = ancestors.iter().rfind(|parent| !parent.is_hidden);
+            let outermost = field.map_or(record.value, |field| field.entry.value);
+            self.hidden.insert(outermost.start, outermost);
+        }
         if !record.added.is_empty() && self.covers(record.value) {
             for entry in &record.added {
                 let records = self.added.entry(entry.name()).or_default();
                 if records.len() <= MAX_MOVES {
-                    records.push((record.value, *entry));
+                    records.push(record.value.start);
                 }
             }
         }
@@ -90,11 +97,12 @@ impl<'a> Visitor<'a> for Survey<'a> {
     fn changed(
         &mut self,
         read: Value<'a>,
-        _: Value<'a>,
+        written: Value<'a>,
         ancestors: &[Place<'a>],
     ) -> Result<(), Stop> {
         self.has_changed |= self.covers(read);
-        if ancestors.last().is_some_and(|parent| parent.entry.value.start == read.start) {
+        let is_field = ancestors.last().is_some_and(|it| it.entry.value.start == read.start);
+        if is_field && !starts_with_digit(written) {
             self.note_displaced(read);
         }
         Ok(())

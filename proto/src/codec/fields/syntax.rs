@@ -66,6 +66,24 @@ impl Syntax {
         }
     }
 
+    /// Encodes the value that serde buffers as `()`, which CBOR lacks.
+    pub(super) fn unit(self) -> Option<&'static [u8]> {
+        match self {
+            Self::Json => Some(b"null"),
+            Self::MessagePack => Some(&[0xc0]),
+            Self::Cbor => None,
+        }
+    }
+
+    /// Encodes an index that no variant has. serde reads a buffered index only as a `u8` or `u64`.
+    pub(super) fn large_index(self) -> &'static [u8] {
+        match self {
+            Self::Json => b"4294967296",
+            Self::MessagePack => &[0xcf, 0, 0, 0, 1, 0, 0, 0, 0],
+            Self::Cbor => &[0x1b, 0, 0, 0, 1, 0, 0, 0, 0],
+        }
+    }
+
     /// Encodes a list with a single element.
     pub(super) fn list(self, element: &[u8]) -> Vec<u8> {
         match self {

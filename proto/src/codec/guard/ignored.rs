@@ -8,12 +8,17 @@ use std::collections::BTreeSet;
 
 use super::keys::report_dropped;
 
+/// A text that no value contains by chance.
+pub(in crate::codec) const MARKER: &str = "tellwireprobeqzx";
+
 /// What a type has ignored.
 pub(in crate::codec) struct Ignored {
     /// The paths of the fields, such as `lines.discount`.
     pub(in crate::codec) paths: BTreeSet<String>,
     /// Whether further fields may be hidden, as inside `flatten` and internally tagged enums.
     pub(in crate::codec) has_buffered: bool,
+    /// Whether the type has read [`MARKER`] as the name of a field or a variant.
+    pub(in crate::codec) has_marker: bool,
 }
 
 /// Runs `decode`, and returns what the type has ignored.
@@ -30,8 +35,8 @@ pub(in crate::codec) fn watch_ignored<T>(decode: impl FnOnce() -> T) -> (T, Igno
 
     let _restore = Restore(IS_WATCHING.replace(true), WATCH.take());
     let decoded = decode();
-    let Watch { ignored: paths, has_buffered, .. } = WATCH.take();
-    (decoded, Ignored { paths, has_buffered })
+    let Watch { ignored: paths, has_buffered, has_marker, .. } = WATCH.take();
+    (decoded, Ignored { paths, has_buffered, has_marker })
 }
 
 /// Returns whether a type may have skipped a field on this thread since the previous call.
@@ -85,6 +90,7 @@ struct Watch {
     names: Vec<(usize, usize)>,
     ignored: BTreeSet<String>,
     has_buffered: bool,
+    has_marker: bool,
 }
 
 impl Watch {
@@ -95,6 +101,7 @@ impl Watch {
             self.path.truncate(offset);
             self.names.pop();
         }
+        self.has_marker |= name == MARKER.as_bytes();
         self.names.push((levels_left, self.path.len()));
         self.path.push('.');
         self.path.push_str(&String::from_utf8_lossy(name.get(..MAX_NAME_BYTES).unwrap_or(name)));
