@@ -7,6 +7,7 @@
 mod access_control;
 mod acknowledgements;
 mod actors;
+mod announcements;
 mod asks;
 #[cfg(feature = "store")]
 mod backup_restore;

@@ -68,8 +68,11 @@ pub enum EffectError {
         /// The maximum size in bytes.
         limit: usize,
     },
-    /// The actor already has 1,024 timers, or the turn has already staged 1,024 effects.
-    #[error("too many timers of one actor, or effects in one turn (limit {limit})")]
+    /// The actor already has 1,024 timers or announcements, or the turn has already staged 1,024
+    /// effects.
+    #[error(
+        "too many timers or announcements of one actor, or effects in one turn (limit {limit})"
+    )]
     TooMany {
         /// The maximum number.
         limit: usize,
@@ -80,11 +83,11 @@ pub enum EffectError {
         /// The maximum number of piped futures whose output has not been handled.
         limit: usize,
     },
-    /// An entity has started a pipe, or a timer with a local message. Neither could move with the
-    /// entity to another node.
+    /// An entity has started a pipe, an announcement, or a timer with a local message. None of
+    /// these could move with the entity to another node.
     #[error(
-        "an entity cannot use pipes or local messages; run the work as a task, and give timers a \
-         registered message"
+        "an entity cannot use pipes, announcements or local messages; run the work as a task, and \
+         give timers a registered message"
     )]
     InEntity,
     /// The message could not be encoded.

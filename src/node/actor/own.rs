@@ -9,6 +9,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use parking_lot::Mutex;
 
+use super::attachments::Attachments;
 use super::effect_error::check_name;
 use super::pipes::Pipes;
 use super::timers::{TimerChange, TimerMessage, Timers};
@@ -19,7 +20,7 @@ use crate::node::core::Core;
 use crate::node::schedule::panics::discard;
 use crate::time::Schedule;
 
-/// The timers and the pipes of an ordinary actor.
+/// The timers, the pipes and the attachments of an ordinary actor.
 #[derive(Default)]
 pub(super) struct Own {
     pub(super) timers: Timers,
@@ -27,6 +28,7 @@ pub(super) struct Own {
     /// only keeps `Context` `Sync`.
     makers: Mutex<BTreeMap<Box<str>, Maker>>,
     pub(super) pipes: Option<Pipes>,
+    pub(super) attachments: Attachments,
     /// Timers and pipes take turns, so that neither starves the other.
     is_turn_of_timers: bool,
 }

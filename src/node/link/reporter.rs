@@ -94,6 +94,7 @@ impl Reporter<'_> {
             view.failure.last_error = Some(error);
             view.link.short_lived_links
         };
+        self.peer.unlinked.notify_waiters();
         let peer = &self.peer.address;
         let event = NodeEvent::AssociationDown { peer: peer.clone(), why: reason };
         self.publish_link_event(event, short_links > MAX_LOGGED_SHORT_LINKS);

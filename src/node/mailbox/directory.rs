@@ -176,6 +176,11 @@ impl Directory {
         self.last_number.store(uid.get() >> 33, Ordering::Relaxed);
     }
 
+    /// Returns a number that no registration or generated name of this node has used.
+    pub(crate) fn next_number(&self) -> u64 {
+        self.last_number.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
     /// Registers a path for the message types of `acceptors`.
     ///
     /// Replaces an existing registration only if the registered actor is known to have stopped.
@@ -187,7 +192,7 @@ impl Directory {
         allowed_peers: Option<Peers>,
     ) -> Result<(Arc<RegistrationState>, Arc<RegistrationGuard>), RegisterError> {
         check_distinct(&acceptors)?;
-        let number = self.last_number.fetch_add(1, Ordering::Relaxed) + 1;
+        let number = self.next_number();
         let allowed_peers = allowed_peers.or_else(|| {
             self.default_rules.view(path.local(), |_, allowed_peers| allowed_peers.clone())
         });

@@ -23,7 +23,7 @@ pub(super) struct Channel {
 #[derive(Clone)]
 pub(super) enum Holder {
     Subscription(Arc<Queue>),
-    /// A local reader of the labels.
+    /// A local reader of the labels, or an actor that has a label without a subscription.
     Reader,
     Member(Arc<Feed>),
     Client(Arc<Feed>),

@@ -54,6 +54,10 @@ pub enum SubscribeError {
         /// The cause of the last failure.
         why: String,
     },
+    /// An entity has tried to be present, although its label could not move with it to another
+    /// node.
+    #[error("an entity cannot be present in a group; give the label to an actor or a subscription")]
+    InEntity,
     /// This node has stopped, or has left its cluster for good.
     #[error("this node has stopped, or has left its cluster")]
     Stopped,

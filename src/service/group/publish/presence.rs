@@ -1,4 +1,4 @@
-//! Presence: the labels of a group's subscriptions on all nodes.
+//! Presence: the labels of a group's subscriptions and actors on all nodes.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -29,10 +29,11 @@ struct Reader {
 }
 
 impl Group {
-    /// Returns the sorted, distinct labels of this group's subscriptions on all nodes. See
-    /// [`Subscribe::present_as`](super::Subscribe::present_as).
+    /// Returns the sorted, distinct labels in this group on all nodes. A label belongs to a
+    /// [subscription](super::Subscribe::present_as) or to an
+    /// [actor](crate::node::Context::present_as).
     ///
-    /// The list is eventually consistent. A label ends with its subscription, with the link of its
+    /// The list is eventually consistent. A label ends with its owner, with the link of its
     /// client, or at most 16 s after its node has fallen silent.
     ///
     /// # Errors
@@ -53,6 +54,48 @@ impl Group {
         view(&reader.held, Labels::list).flatten().ok_or(SubscribeError::TooMany)?;
         let next = ReusableBoxFuture::new(reader.next());
         Ok(PresenceChanges { group: self.name().into(), next })
+    }
+}
+
+impl crate::node::Context {
+    /// Lists `label` among those [present](Group::present) in the group `name`, until this actor
+    /// stops or restarts. A label has at most 256 bytes.
+    ///
+    /// The actor does not join the group, and receives none of its messages. A later call for the
+    /// same group replaces the label, and [`withdraw`](Self::withdraw) removes it.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use tellwire::prelude::*;
+    ///
+    /// async fn on_start(user: &str, cx: &mut Context) -> Result<(), BoxError> {
+    ///     Ok(cx.present_as("online", user).await?)
+    /// }
+    /// ```
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If the future is dropped, the actor keeps its previous label.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`SubscribeError`] in the same cases as [`Group::subscribe`], or if this actor is an
+    /// entity.
+    pub async fn present_as(&mut self, name: &str, label: &str) -> Result<(), SubscribeError> {
+        if !self.can_attach() {
+            return Err(SubscribeError::InEntity);
+        }
+        let group = self.group(name);
+        let hub = group.hub().ok_or(SubscribeError::Stopped)?;
+        let interest = Interest { group: name.into(), subject: Subject::Label(label.into()) };
+        let held = Held::new(&group.core, hub, [interest], Holder::Reader).await?;
+        self.attach(name, held);
+        Ok(())
+    }
+
+    pub(in crate::service::group) fn end_presence(&mut self, name: &str) {
+        self.detach::<Held>(name);
     }
 }
 
