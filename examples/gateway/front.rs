@@ -14,9 +14,9 @@ use crate::session::{self, Connection, TIMEOUT};
 
 /// Serves each connection on a task of its own.
 pub(crate) async fn serve(node: Node, listener: TcpListener) {
-    for number in 0.. {
+    loop {
         match listener.accept().await {
-            Ok((socket, _)) => drop(tokio::spawn(answer(node.clone(), number, socket))),
+            Ok((socket, _)) => drop(tokio::spawn(answer(node.clone(), socket))),
             Err(error) => {
                 eprintln!("gateway: cannot accept a connection: {error}");
                 tokio::time::sleep(TIMEOUT).await;
@@ -25,28 +25,22 @@ pub(crate) async fn serve(node: Node, listener: TcpListener) {
     }
 }
 
-async fn answer(node: Node, number: u64, socket: TcpStream) -> Result<(), BoxError> {
+async fn answer(node: Node, socket: TcpStream) -> Result<(), BoxError> {
     let (reader, writer) = socket.into_split();
     let mut writer = Writer(writer);
-    if let Err(error) = handle(&node, number, Reader(BufReader::new(reader)), &mut writer).await {
+    if let Err(error) = handle(&node, Reader(BufReader::new(reader)), &mut writer).await {
         writer.line(&format!("ERROR {error}")).await?;
     }
     Ok(())
 }
 
-async fn handle(
-    node: &Node,
-    number: u64,
-    mut reader: Reader,
-    writer: &mut Writer,
-) -> Result<(), BoxError> {
+async fn handle(node: &Node, mut reader: Reader, writer: &mut Writer) -> Result<(), BoxError> {
     let Some(request) = reader.line().await? else { return Ok(()) };
     let sessions = |site| node.group(&format!("sessions/{site}")).typed::<Session>();
     match request.splitn(3, ' ').collect::<Vec<_>>()[..] {
         ["DEVICE", site, device] => {
             let (output, lines) = mpsc::channel(64);
             let connection = Connection {
-                number,
                 since: SystemTime::now(),
                 site: site.into(),
                 device: device.into(),

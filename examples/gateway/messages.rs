@@ -9,7 +9,7 @@ use tellwire::prelude::*;
 protocol! {
     /// A singleton that knows the session of each device, and ends a device's older session.
     pub(crate) Registry, trait RegistryActor {
-        claim: Claim => TypedPath<Registry>,
+        claim: Claim,
         route(later): Route => String | Offline,
         ended(local): Terminated,
     }
@@ -24,9 +24,6 @@ protocol! {
         replaced: Replaced,
         line(local): Line,
         scored(local): Scored,
-        register(local): Register,
-        registered(local): Registered,
-        ended(local): Terminated,
         idle(local): Idle,
     }
 }
@@ -45,7 +42,7 @@ protocol! {
     }
 }
 
-/// Registers a session. The reply is the registry that has accepted the claim.
+/// Registers a session. A session may send the same claim several times.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Claim {
     pub(crate) device: String,
@@ -81,10 +78,9 @@ pub(crate) struct Update {
     pub(crate) parts: u32,
 }
 
-/// Ends a session whose device has a later connection. The message names the session, because a
-/// message goes to whichever actor has the path when the message arrives.
+/// Ends a session whose device has a later connection.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Replaced(pub(crate) TypedPath<Session>);
+pub(crate) struct Replaced;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Reading {
@@ -131,12 +127,6 @@ pub(crate) struct Line(pub(crate) String);
 
 /// The result of an ask to the analyzers.
 pub(crate) struct Scored(pub(crate) Result<Verdict, RouteAskError>);
-
-#[derive(Clone)]
-pub(crate) struct Register;
-
-/// The result of a claim.
-pub(crate) struct Registered(pub(crate) Result<TypedPath<Registry>, RouteAskError>);
 
 #[derive(Clone)]
 pub(crate) struct Idle;

@@ -28,11 +28,7 @@ pub(crate) fn host(node: &Node) -> Result<(), BoxError> {
 struct Claims(BTreeMap<String, Claim>);
 
 impl RegistryActor for Claims {
-    async fn claim(
-        &mut self,
-        claim: Claim,
-        cx: &mut Context,
-    ) -> Result<TypedPath<Registry>, BoxError> {
+    async fn claim(&mut self, claim: Claim, cx: &mut Context) -> Result<(), BoxError> {
         let loser = match self.0.get(&claim.device) {
             Some(known) if known.session == claim.session => None,
             Some(known) if known.since > claim.since => Some(claim),
@@ -42,9 +38,9 @@ impl RegistryActor for Claims {
             }
         };
         if let Some(Claim { session, .. }) = loser {
-            cx.reach(&session)?.tell(&Replaced(session))?;
+            cx.reach(&session)?.tell(&Replaced)?;
         }
-        Ok(Registry::me(cx)?)
+        Ok(())
     }
 
     async fn route(

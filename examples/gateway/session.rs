@@ -3,15 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
-use tellwire::group::Subscription;
 use tellwire::node::TypedActor;
 use tellwire::prelude::*;
 use tokio::sync::mpsc;
 
 use super::messages::{
-    Analyzer, Claim, Command, GetStatus, Idle, Line, NextPart, Offline, Reading, Register,
-    Registered, Registry, Replaced, Scored, Session, SessionActor, Status, Update, Upload,
-    UploadActor,
+    Analyzer, Claim, Command, GetStatus, Idle, Line, NextPart, Offline, Reading, Registry,
+    Replaced, Scored, Session, SessionActor, Status, Update, Upload, UploadActor,
 };
 
 /// The timeout of every ask.
@@ -20,8 +18,6 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 /// The connection of a device.
 #[derive(Clone)]
 pub(crate) struct Connection {
-    /// A number that distinguishes the connection from the device's others on this node.
-    pub(crate) number: u64,
     pub(crate) since: SystemTime,
     pub(crate) site: String,
     pub(crate) device: String,
@@ -31,14 +27,12 @@ pub(crate) struct Connection {
 
 /// Starts the session of a connection.
 pub(crate) fn start(node: &Node, connection: Connection) -> Result<TypedActor<Session>, BoxError> {
-    let path = format!("/user/sessions/{}-{}", connection.device, connection.number);
+    let path = format!("/user/sessions/{}", node.unique_name());
     let factory = move || Connected {
         connection: connection.clone(),
         status: Status { device: connection.device.clone(), scored: 0, failed: 0 },
         commands: 0,
         unacknowledged: BTreeMap::new(),
-        registry: None,
-        presence: None,
     };
     Ok(node.serve(Session, path, factory).max_restarts(3).spawn()?)
 }
@@ -49,45 +43,17 @@ struct Connected {
     /// The number of the latest command.
     commands: u64,
     unacknowledged: BTreeMap<u64, Reply<Result<String, Offline>>>,
-    /// The run of the registry that this session watches.
-    registry: Option<TypedPath<Registry>>,
-    /// Keeps the device in its site's list of online devices.
-    presence: Option<Subscription<()>>,
 }
 
 impl SessionActor for Connected {
     async fn on_start(&mut self, cx: &mut Context) -> Result<(), BoxError> {
-        let Connection { site, device, .. } = &self.connection;
+        let Connection { site, device, since, .. } = &self.connection;
         cx.group(&format!("sessions/{site}")).join(cx.path())?;
-        let online = cx.group(&format!("online/{site}"));
-        self.presence = Some(online.subscribe().present_as(device).await?);
-        Session::start_timer(cx, "idle", Schedule::after(IDLE_TIMEOUT), Idle)?;
-        self.register(Register, cx).await
-    }
-
-    async fn register(&mut self, _: Register, cx: &mut Context) -> Result<(), BoxError> {
-        let device = self.connection.device.clone();
-        let claim = Claim { device, session: Session::me(cx)?, since: self.connection.since };
-        let registry = cx.group("registry").typed::<Registry>();
-        Ok(Session::pipe(cx, async move { Registered(registry.ask_any(&claim, TIMEOUT).await) })?)
-    }
-
-    async fn registered(&mut self, result: Registered, cx: &mut Context) -> Result<(), BoxError> {
-        let Registered(Ok(registry)) = result else { return register_later(cx) };
-        if self.registry.as_ref() == Some(&registry) {
-            return Ok(());
-        }
-        // The registry drops the sessions of a downed node. Claim again under the watch, so that a
-        // downing since the first claim does not go unnoticed.
-        cx.watch(&registry)?;
-        self.registry = Some(registry);
-        self.register(Register, cx).await
-    }
-
-    /// The registry loses its state in a failover, so each session registers with the next run.
-    async fn ended(&mut self, ended: Terminated, cx: &mut Context) -> Result<(), BoxError> {
-        self.registry.take_if(|registry| ended.is(registry));
-        register_later(cx)
+        cx.present_as(&format!("online/{site}"), device).await?;
+        // The registry loses its state in a failover, so each of its runs needs the claim.
+        let claim = Claim { device: device.clone(), session: Session::me(cx)?, since: *since };
+        cx.announce(&cx.group("registry").typed::<Registry>(), claim)?;
+        Ok(Session::start_timer(cx, "idle", Schedule::after(IDLE_TIMEOUT), Idle)?)
     }
 
     async fn line(&mut self, Line(line): Line, cx: &mut Context) -> Result<(), BoxError> {
@@ -143,10 +109,8 @@ impl SessionActor for Connected {
         Ok(())
     }
 
-    async fn replaced(&mut self, replaced: Replaced, cx: &mut Context) -> Result<(), BoxError> {
-        if replaced.0 == Session::me(cx)? {
-            cx.stop();
-        }
+    async fn replaced(&mut self, _: Replaced, cx: &mut Context) -> Result<(), BoxError> {
+        cx.stop();
         Ok(())
     }
 
@@ -154,10 +118,6 @@ impl SessionActor for Connected {
         cx.stop();
         Ok(())
     }
-}
-
-fn register_later(cx: &mut Context) -> Result<(), BoxError> {
-    Ok(Session::start_timer(cx, "register", Schedule::after(REGISTER_DELAY), Register)?)
 }
 
 struct Parts {
@@ -184,6 +144,4 @@ impl UploadActor for Parts {
 
 /// How long a device may stay silent before its session ends.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The pause before a claim is repeated, which keeps a failing claim from spinning.
-const REGISTER_DELAY: Duration = Duration::from_millis(200);
 const PART_INTERVAL: Duration = Duration::from_millis(100);

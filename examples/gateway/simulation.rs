@@ -24,9 +24,9 @@ async fn later_connection_ends_the_earlier_one() -> Result<(), BoxError> {
     let network = cluster().await?;
     let mut earlier = tokio::spawn(Device::connect(&network.node(1)?, "pump", 0)?.run());
     // The device connects to the same node again, and then to another node.
-    for (number, node) in [(1, 1), (2, 2)] {
+    for (second, node) in [(1, 1), (2, 2)] {
         sleep(TIMEOUT).await;
-        let later = tokio::spawn(Device::connect(&network.node(node)?, "pump", number)?.run());
+        let later = tokio::spawn(Device::connect(&network.node(node)?, "pump", second)?.run());
         timeout(TIMEOUT, earlier).await??;
         assert_eq!(blink(&network.node(0)?, "pump").await?, Ok("done by pump".into()));
         earlier = later;
@@ -125,11 +125,10 @@ struct Device {
 }
 
 impl Device {
-    fn connect(node: &Node, device: &str, number: u64) -> Result<Self, BoxError> {
+    fn connect(node: &Node, device: &str, second: u64) -> Result<Self, BoxError> {
         let (output, lines) = mpsc::channel(64);
-        let since = UNIX_EPOCH + Duration::from_secs(number);
-        let connection =
-            Connection { number, since, site: "mill".into(), device: device.into(), output };
+        let since = UNIX_EPOCH + Duration::from_secs(second);
+        let connection = Connection { since, site: "mill".into(), device: device.into(), output };
         Ok(Self { session: session::start(node, connection)?, lines })
     }
 
