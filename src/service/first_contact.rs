@@ -6,6 +6,9 @@
 //!
 //! Until then, the node may know only some of the groups and entity hosts, or none. Tells are
 //! buffered, asks wait, and errors say that the cluster has not been reached.
+//!
+//! A member fetches nothing while it does not use the shared state, so its wait ends when it has
+//! joined, and begins again at the first use.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -18,33 +21,40 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use crate::node::clock::{deadline_after, now};
 use crate::node::core::Core;
 
-/// Holds the reason for the wait, until the node has learned what its cluster runs.
-pub(super) struct FirstContact {
-    reason: Mutex<Option<String>>,
+/// Holds the wait, until the node has learned what its cluster runs.
+pub(super) struct FirstContact(Mutex<Wait>);
+
+struct Wait {
+    /// The reason for the wait, or `None` if the node is not waiting.
+    reason: Option<String>,
     /// The time at which the node stops buffering new tells.
     buffers_until: Instant,
     ended: CancellationToken,
 }
 
 impl FirstContact {
-    /// Begins the wait.
-    pub(super) fn expect(core: &Core, reason: &str) {
+    /// Begins the wait and returns `true`, or extends a wait that has not ended.
+    pub(super) fn expect(core: &Core, reason: &str) -> bool {
         let buffers_until = deadline_after(core.settings.association.give_up_after);
-        let reason = Mutex::new(Some(reason.to_owned()));
-        core.slots.insert(Arc::new(Self {
-            reason,
-            buffers_until,
-            ended: CancellationToken::new(),
-        }));
+        let wait = |reason| Wait { reason, buffers_until, ended: CancellationToken::new() };
+        let contact = core.slots.get_or_init(|| Arc::new(Self(Mutex::new(wait(None)))));
+        let mut current = contact.0.lock();
+        let is_new = current.reason.is_none();
+        if is_new {
+            *current = wait(Some(reason.to_owned()));
+        } else {
+            current.buffers_until = buffers_until;
+        }
+        is_new
     }
 
     /// Updates the reason for the wait, or ends the wait if `reason` is `None`.
     pub(super) fn update(core: &Core, reason: Option<&str>) {
         if let Some(contact) = core.slots.get::<Self>() {
-            let mut current = contact.reason.lock();
-            *current = current.as_ref().and(reason).map(str::to_owned);
-            if current.is_none() {
-                contact.ended.cancel();
+            let mut wait = contact.0.lock();
+            wait.reason = wait.reason.as_ref().and(reason).map(str::to_owned);
+            if wait.reason.is_none() {
+                wait.ended.cancel();
             }
         }
     }
@@ -54,25 +64,26 @@ impl FirstContact {
     /// The check and the update are atomic, so no tell is accepted between them.
     pub(super) fn end_unless(core: &Core, may_have_tells: impl FnOnce() -> bool) -> bool {
         let Some(contact) = core.slots.get::<Self>() else { return true };
-        let mut reason = contact.reason.lock();
-        reason.take_if(|_| !may_have_tells());
-        if reason.is_none() {
-            contact.ended.cancel();
+        let mut wait = contact.0.lock();
+        wait.reason.take_if(|_| !may_have_tells());
+        if wait.reason.is_none() {
+            wait.ended.cancel();
         }
-        reason.is_none()
+        wait.reason.is_none()
     }
 
     /// Waits while the first contact is [imminent](Self::is_imminent), unless the node stops.
     pub(super) async fn wait(core: &Core) {
-        if let Some(contact) = core.slots.get::<Self>() {
-            let ended = timeout_at(contact.buffers_until.into(), contact.ended.cancelled());
+        let current = Self::read(core, |wait| (wait.buffers_until, wait.ended.clone()));
+        if let Some((buffers_until, ended)) = current {
+            let ended = timeout_at(buffers_until.into(), ended.cancelled());
             core.tasks.closing.run_until_cancelled(ended).await;
         }
     }
 
     /// Returns the reason why the node is still waiting, if it is.
     pub(super) fn missing(core: &Core) -> Option<String> {
-        core.slots.get::<Self>()?.reason.lock().clone()
+        Self::read(core, |wait| wait.reason.clone())?
     }
 
     /// Returns a token that delays a shutdown, if tells are being buffered for the first contact.
@@ -80,17 +91,19 @@ impl FirstContact {
         Self::missing(core).map(|_| core.tasks.first_tells.token())
     }
 
-    /// Returns whether the node has started with seeds so recently that it would still buffer tells
+    /// Returns whether the wait has begun so recently that the node would still buffer tells
     /// without a contact.
     #[cfg(feature = "entities")]
     pub(super) fn is_starting(core: &Core) -> bool {
-        core.slots.get::<Self>().is_some_and(|contact| now() < contact.buffers_until)
+        Self::read(core, |wait| now() < wait.buffers_until) == Some(true)
     }
 
     /// Returns whether tells without a known receiver are buffered.
     pub(super) fn is_imminent(core: &Core) -> bool {
-        let contact = core.slots.get::<Self>();
-        contact
-            .is_some_and(|contact| now() < contact.buffers_until && contact.reason.lock().is_some())
+        Self::read(core, |wait| now() < wait.buffers_until && wait.reason.is_some()) == Some(true)
+    }
+
+    fn read<T>(core: &Core, read: impl FnOnce(&Wait) -> T) -> Option<T> {
+        core.slots.get::<Self>().map(|contact| read(&contact.0.lock()))
     }
 }

@@ -17,6 +17,7 @@ mod data_centres;
 mod diagnostics;
 mod failover;
 mod groups;
+mod groups_first_use;
 #[cfg(all(feature = "store", feature = "admin"))]
 mod inactive_followers;
 mod invariants;

@@ -274,11 +274,11 @@ impl KindRegistry {
 
     /// Starts the task that polls the cluster, unless the task is already running.
     fn start_polling(self: &Arc<Self>, core: &Arc<Core>) {
+        self.states.ensure_started(core);
         if !self.is_polling.swap(true, Ordering::AcqRel) {
             // The gap since the last confirmation is not a pause: no task was polling, and this
             // node had no shards that other members could have taken over.
             self.membership.confirm();
-            self.states.ensure_started(core);
             core.tasks.spawn(Arc::clone(self).run(core.tasks.ticks(TICK_INTERVAL)));
         }
     }

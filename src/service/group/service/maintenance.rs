@@ -22,8 +22,9 @@ type OrphanedEntries = HashMap<(EntryId, u64), Instant>;
 impl Groups {
     /// Starts the maintenance task, unless the task is already running.
     pub(crate) fn ensure_started(self: &Arc<Self>, core: &Arc<Core>) {
-        if !self.is_polling.swap(true, Ordering::AcqRel) {
-            self.states.ensure_started(core);
+        self.states.ensure_started(core);
+        let is_polling = &self.is_polling;
+        if !is_polling.load(Ordering::Acquire) && !is_polling.swap(true, Ordering::AcqRel) {
             core.tasks.spawn(Arc::clone(self).run());
         }
     }

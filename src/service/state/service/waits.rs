@@ -82,8 +82,13 @@ impl StateService {
             return;
         }
         let local_uid = core.local().uid().get();
+        let mut is_retry = false;
         while self.synced_uid.load(Ordering::Acquire) != local_uid {
-            let others = self.choose_targets(core, PushTo::Members(2));
+            let others = if std::mem::replace(&mut is_retry, true) {
+                self.choose_targets(core, PushTo::Members(2))
+            } else {
+                self.oldest_sources(core)
+            };
             let (Some(first), Some(second)) = (others.first(), others.last()) else { break };
             let compare =
                 |member| self.sync_with(core, member, ASK_TIMEOUT, |status| status.local_has_all);
@@ -104,6 +109,16 @@ impl StateService {
         if is_known_to_members(&view.borrow()) {
             FirstContact::update(core, None);
         }
+    }
+
+    /// Returns the two oldest members to sync from. A younger member may have joined together with
+    /// this node, and would confirm an empty table.
+    fn oldest_sources(&self, core: &Core) -> Vec<UniqueAddress> {
+        let state = self.cluster.state();
+        let targets = self.choose_targets(core, PushTo::All);
+        let mut members = Vec::from_iter(targets.iter().filter_map(|node| state.member(node)));
+        members.sort_by(|one, other| one.age_order(other));
+        members.iter().take(2).map(|member| member.node().clone()).collect()
     }
 
     /// Like [`wait_for_sync`](Self::wait_for_sync), but also waits while the members that this node
@@ -209,14 +224,9 @@ impl StateService {
     pub(super) async fn await_first_contact(self: Arc<Self>, core: Arc<Core>) {
         let mut view = self.cluster.view();
         drop(view.wait_for(|view| view.phase != Phase::Joining).await);
-        FirstContact::update(&core, Some("it has joined, but not all members have answered yet"));
+        FirstContact::update(&core, Some(NOT_ANSWERED));
         drop(view.wait_for(is_known_to_members).await);
-        let deadline = now() + FIRST_USE_WAIT;
-        let is_used = || self.is_started.load(Ordering::Acquire);
-        while !is_used() && !self.other_members(&[]).is_empty() && now() < deadline {
-            tokio::time::sleep(FIRST_USE_POLL).await;
-        }
-        if !FirstContact::end_unless(&core, is_used) {
+        if !FirstContact::end_unless(&core, || self.is_started.load(Ordering::Acquire)) {
             self.wait_for_sync(&core).await;
             FirstContact::update(&core, None);
         }
@@ -285,7 +295,5 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 const HEDGE_DELAY: Duration = Duration::from_millis(200);
 /// The delay before retrying a request to members.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// How long after joining a node fetches the entries for its first tells, and how often it checks
-/// whether it has any.
-const FIRST_USE_WAIT: Duration = Duration::from_secs(1);
-const FIRST_USE_POLL: Duration = Duration::from_millis(20);
+/// The reason why a node that has joined is waiting for its first contact.
+pub(super) const NOT_ANSWERED: &str = "it has joined, but not all members have answered yet";
