@@ -3,12 +3,15 @@
 use std::any::{Any, TypeId};
 use std::sync::{Arc, OnceLock};
 
-use crate::deterministic::DashMap;
+use parking_lot::RwLock;
 
 /// A map with one value per type, in which services store their per-node state.
+///
+/// A node has few types, so a linear search is faster than hashing.
 #[derive(Default)]
-pub(crate) struct TypeMap(DashMap<TypeId, Arc<OnceLock<Slot>>>);
+pub(crate) struct TypeMap(RwLock<Vec<(TypeId, Cell)>>);
 
+type Cell = Arc<OnceLock<Slot>>;
 type Slot = Arc<dyn Any + Send + Sync>;
 
 impl TypeMap {
@@ -17,7 +20,7 @@ impl TypeMap {
     }
 
     pub(crate) fn get<T: Any + Send + Sync>(&self) -> Option<Arc<T>> {
-        let slot = self.0.view(&TypeId::of::<T>(), |_, slot| slot.get().cloned())??;
+        let slot = Arc::clone(find::<T>(&self.0.read())?.get()?);
         slot.downcast().ok()
     }
 
@@ -27,7 +30,14 @@ impl TypeMap {
         &self,
         init: impl FnOnce() -> Arc<T>,
     ) -> Arc<T> {
-        let slot = Arc::clone(&self.0.entry(TypeId::of::<T>()).or_default());
+        let slot = {
+            let mut slots = self.0.write();
+            find::<T>(&slots).cloned().unwrap_or_else(|| {
+                let slot = Cell::default();
+                slots.push((TypeId::of::<T>(), Arc::clone(&slot)));
+                slot
+            })
+        };
         // The map's lock is released first, because `init` may use other slots.
         let value = Arc::clone(slot.get_or_init(|| init()));
         value.downcast().unwrap_or_else(|_| unreachable!("a slot holds a value of its own type"))
@@ -36,9 +46,12 @@ impl TypeMap {
     /// Drops all values to break reference cycles. A value may hold a reference to its node, which
     /// owns the slots.
     pub(crate) fn clear(&self) {
-        let slots: Vec<_> = self.0.iter().map(|slot| *slot.key()).collect();
-        for slot in &slots {
-            drop(self.0.remove(slot));
-        }
+        // The map's lock is released first, because the drop of a value may use other slots.
+        let slots = std::mem::take(&mut *self.0.write());
+        drop(slots);
     }
+}
+
+fn find<T: Any>(slots: &[(TypeId, Cell)]) -> Option<&Cell> {
+    slots.iter().find(|(id, _)| *id == TypeId::of::<T>()).map(|(_, slot)| slot)
 }

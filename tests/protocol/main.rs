@@ -11,6 +11,7 @@ mod codec_registry;
 mod corpora;
 mod derive;
 mod downing_conformance;
+mod group_cost;
 mod named_crate;
 mod numbers;
 mod wire_format;

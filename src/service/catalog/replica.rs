@@ -1,6 +1,6 @@
 //! A client's copy of the catalog.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
@@ -24,8 +24,10 @@ pub(in crate::service) struct Replica {
     pub(super) hint: Notify,
 }
 
-/// A callback that receives the names of the states that have changed.
-type Listener = Box<dyn Fn(&BTreeSet<String>) + Send + Sync>;
+type Listener = Box<dyn Fn(&Changes) + Send + Sync>;
+
+/// The changed states, each with the changed keys, or with `None` if any keys may have changed.
+type Changes = BTreeMap<String, Option<Vec<String>>>;
 
 /// A cluster member, as the followed member sees it.
 pub(in crate::service) struct ListedNode {
@@ -45,11 +47,12 @@ pub(super) struct Tables {
 
 impl Replica {
     /// Registers a callback for changes. No lock of the replica is held during the call.
-    pub(in crate::service) fn listen(
-        &self,
-        listener: impl Fn(&BTreeSet<String>) + Send + Sync + 'static,
-    ) {
+    pub(in crate::service) fn listen(&self, listener: impl Fn(&Changes) + Send + Sync + 'static) {
         self.listeners.write().push(Box::new(listener));
+    }
+
+    pub(in crate::service) fn get(&self, state: &str, key: &str) -> Option<Arc<Entry>> {
+        self.tables.read().by_state.get(state)?.get(key).cloned()
     }
 
     /// Returns the entries of a state, sorted by key.
@@ -75,7 +78,11 @@ impl Replica {
 
     /// Applies changes, and returns the new size of the replica in bytes.
     pub(super) fn apply(&self, entries: Vec<Entry>) -> usize {
-        let changed = entries.iter().map(|entry| entry.state.clone()).collect();
+        let mut changed = Changes::new();
+        for entry in &entries {
+            let keys = changed.entry(entry.state.clone()).or_default();
+            keys.get_or_insert_default().push(entry.key.clone());
+        }
         let bytes = self.tables.write().apply(entries);
         self.notify(&changed);
         bytes
@@ -83,15 +90,16 @@ impl Replica {
 
     /// Replaces all entries with the complete catalog of a member.
     pub(super) fn replace(&self, tables: Tables) {
-        let mut changed: BTreeSet<_> = tables.by_state.keys().cloned().collect();
+        let mut changed: Changes =
+            tables.by_state.keys().map(|state| (state.clone(), None)).collect();
         let previous = std::mem::replace(&mut *self.tables.write(), tables);
-        changed.extend(previous.by_state.into_keys());
+        changed.extend(previous.by_state.into_keys().map(|state| (state, None)));
         self.notify(&changed);
         self.is_synced.send_replace(true);
     }
 
-    fn notify(&self, changed: &BTreeSet<String>) {
-        if changed.contains(NODES) {
+    fn notify(&self, changed: &Changes) {
+        if changed.contains_key(NODES) {
             let nodes = self.entries(NODES).iter().filter_map(|entry| read_node(entry)).collect();
             *self.nodes.write() = nodes;
         }

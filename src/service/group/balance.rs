@@ -20,7 +20,8 @@ use std::time::{Duration, Instant};
 
 use tokio::time::{sleep_until, timeout, timeout_at};
 
-use super::topic::{Choice, GroupMember, PendingAskGuard, Target, View};
+use super::topic::{Choice, GroupMember, PendingAskGuard, Target};
+use super::view::View;
 use super::{Group, RouteAskError, RouteError};
 use crate::deterministic::watch;
 use crate::event::Reason;
@@ -51,7 +52,7 @@ pub(super) fn tell<M: Message>(group: &Group, message: &M) -> Result<(), RouteEr
         return Ok(buffer(group, Target::Any, message)?);
     }
     let view = group.view();
-    let turn = group.round_robin.fetch_add(1, Ordering::Relaxed);
+    let turn = group.round_robin().fetch_add(1, Ordering::Relaxed);
     // A singleton whose link is broken may have crashed, and would then restart elsewhere.
     let is_usable = |first: &usize| !view.has_standby_nodes || !view.members[*first].is_away();
     let Some(first) = view.next(turn).filter(is_usable) else {
@@ -102,7 +103,7 @@ async fn send_to_first_ready<M: Message + Sync>(
 ) -> Result<(), RouteError> {
     loop {
         let view = group.view();
-        let first = view.next(group.round_robin.load(Ordering::Relaxed)).unwrap_or_default();
+        let first = view.next(group.round_robin().load(Ordering::Relaxed)).unwrap_or_default();
         let actors =
             view.candidates(first).filter_map(|index| group.actor(&view.members[index]).ok());
         let mut waiters: Vec<_> =
@@ -312,7 +313,7 @@ impl<'a> Candidates<'a> {
     fn may_ask(&self, member: &GroupMember, view: &View) -> bool {
         let is_last = || {
             !view.has_standby_nodes
-                && view.members.iter().filter(|other| self.is_new(other)).count() < 2
+                && view.members.iter().filter(|other| self.is_new(other)).nth(1).is_none()
         };
         self.group.actor(member).map_or(true, |actor| actor.peer().is_linked() || is_last())
     }
@@ -349,7 +350,7 @@ impl<'a> Candidates<'a> {
     }
 
     fn choose(&self, view: &View) -> Option<Arc<GroupMember>> {
-        let turn = self.group.round_robin.fetch_add(1, Ordering::Relaxed);
+        let turn = self.group.round_robin().fetch_add(1, Ordering::Relaxed);
         let first = view.next(turn).unwrap_or_default();
         let indices = view.candidates(first).chain(0..view.members.len());
         indices.map(|index| &view.members[index]).find(|member| self.is_new(member)).cloned()

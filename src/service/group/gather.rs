@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use tokio::time::timeout_at;
 
-use super::topic::{GroupMember, View};
+use super::topic::GroupMember;
+use super::view::View;
 use super::{Group, RouteAskError, balance};
 use crate::codec::RemoteMessage;
 use crate::node::AskError;
@@ -68,7 +69,7 @@ impl Group {
         let view = self.complete_view(deadline).await?;
         let remaining = deadline.saturating_duration_since(now());
         let mut asks = Vec::with_capacity(view.members.len());
-        for member in &view.members {
+        for member in view.members.iter() {
             asks.push(self.ask_member(Arc::clone(member), message, remaining, wait));
         }
         Ok(join_all(asks).await)

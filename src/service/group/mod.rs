@@ -13,16 +13,19 @@
 //! A node that has left its cluster but keeps running sees only its own actors, and refuses tells
 //! to singletons. Other actors cannot join a singleton's group.
 
+mod announce;
 mod balance;
 mod changes;
 pub(crate) mod encoded;
 mod gather;
+mod member_list;
 pub(super) mod publish;
 pub(super) mod rendezvous;
 pub(super) mod service;
 mod streams;
 pub(super) mod topic;
 mod typed;
+mod view;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -36,8 +39,9 @@ pub use self::publish::{
     PresenceChanges, PublishError, Published, Subscribe, SubscribeError, Subscription,
 };
 use self::service::Groups;
-use self::topic::{GroupMember, Selector, Target, Topic, View};
+use self::topic::{GroupMember, Selector, Target, Topic};
 pub use self::typed::TypedGroup;
+use self::view::View;
 use crate::codec::RemoteMessage;
 use crate::node::core::Core;
 use crate::node::hooks::ServicePlan;
@@ -76,8 +80,8 @@ use crate::service::state::{StateError, Write};
 /// # First contact
 ///
 /// A node with seeds does not know its groups when it starts. A client learns them from the first
-/// member that answers, and a member once all reachable members know that it has joined. Until this
-/// *first contact*, a call behaves as follows:
+/// member that answers. A member fetches them when it first needs them, once all reachable members
+/// know that it has joined. Until this *first contact*, a call behaves as follows:
 ///
 /// - `tell_any`, `send_any`, `ask_any` and `ask_stream` use any known member at once, such as a
 ///   local actor. They wait or buffer only while no member is known, or while earlier tells to the
@@ -108,9 +112,10 @@ pub struct Group {
     selector: Selector,
     sender: Option<Arc<str>>,
     repeats_lost_asks: bool,
-    view: RwLock<Arc<View>>,
-    /// The round-robin counter, shared by all handles with the same name and selector.
-    round_robin: Arc<AtomicUsize>,
+    view: RwLock<Option<Arc<View>>>,
+    /// The round-robin counter of a handle with a selector, shared by all handles with the same
+    /// name and selector.
+    round_robin: Option<Arc<AtomicUsize>>,
 }
 
 /// The error returned when an actor cannot join a group. Nothing was changed.
@@ -217,18 +222,16 @@ impl Group {
     }
 
     fn new(core: Arc<Core>, groups: Option<Arc<Groups>>, topic: Arc<Topic>) -> Self {
-        let (selector, view, round_robin) = Default::default();
         Self {
             core,
             groups,
             topic,
-            selector,
+            selector: Selector::default(),
             sender: None,
             repeats_lost_asks: false,
-            view,
-            round_robin,
+            view: RwLock::default(),
+            round_robin: None,
         }
-        .reset_view()
     }
 
     /// Restricts this handle to members on nodes with this role. After several calls, a node needs
@@ -327,10 +330,11 @@ impl Group {
         let mut changes = self.topic.changes.subscribe();
         loop {
             changes.mark_unchanged();
-            let members = self.members();
-            if members.len() >= count {
-                return Ok(members);
+            let view = self.view();
+            if view.members.len() >= count {
+                return Ok(view.members.iter().map(|member| member.path.clone()).collect());
             }
+            drop(view);
             tokio::select! { biased;
                 () = self.core.tasks.closing.cancelled() => return Err(GroupError::Stopped),
                 _ = changes.changed() => {}
@@ -422,8 +426,8 @@ impl Group {
     /// Returns a reference to the member that currently [owns](Self::tell_by) `key`, for use with
     /// `send` or `ask`. Returns `None` if the group is empty.
     ///
-    /// This method cannot wait for the [first contact](Self#first-contact). On a node that has just
-    /// started, call [`when_members`](Self::when_members) first.
+    /// This method cannot wait for the [first contact](Self#first-contact). Call
+    /// [`when_members`](Self::when_members) first.
     #[must_use]
     pub fn member_for(&self, key: &str) -> Option<RemoteRef> {
         self.reference(self.view().by_key(key)?)
@@ -508,23 +512,24 @@ impl Group {
 
     /// Returns the cached member list, and refreshes the list after a change.
     fn view(&self) -> Arc<View> {
-        let number = self.topic.version();
-        {
-            let view = self.view.read();
-            if view.version == number {
-                return Arc::clone(&view);
-            }
+        let version = self.topic.version();
+        if let Some(view) = self.view.read().as_ref().filter(|view| view.version == version) {
+            return Arc::clone(view);
         }
         let Some(groups) = &self.groups else { return Arc::default() };
-        let view = self.topic.view(&self.selector, || groups.view(&self.topic, &self.selector));
-        *self.view.write() = Arc::clone(&view);
+        let view = groups.view(&self.topic, &self.selector);
+        *self.view.write() = Some(Arc::clone(&view));
         view
+    }
+
+    fn round_robin(&self) -> &AtomicUsize {
+        self.round_robin.as_ref().unwrap_or(&self.topic.round_robin)
     }
 
     fn reset_view(self) -> Self {
         let round_robin =
             self.groups.as_ref().map(|groups| groups.round_robin(&self.topic.name, &self.selector));
-        Self { view: RwLock::default(), round_robin: round_robin.unwrap_or_default(), ..self }
+        Self { view: RwLock::default(), round_robin, ..self }
     }
 }
 
@@ -537,8 +542,8 @@ impl Clone for Group {
             selector: self.selector.clone(),
             sender: self.sender.clone(),
             repeats_lost_asks: self.repeats_lost_asks,
-            view: RwLock::new(Arc::clone(&self.view.read())),
-            round_robin: Arc::clone(&self.round_robin),
+            view: RwLock::new(self.view.read().clone()),
+            round_robin: self.round_robin.clone(),
         }
     }
 }

@@ -50,7 +50,7 @@ impl KeyMap {
     /// members.
     pub(super) fn owner(&self, key: u64) -> Option<usize> {
         self.cached_owner(key).or_else(|| {
-            let owner = self.compute_owner(key)?;
+            let owner = compute_owner(self.members.iter().copied(), key)?;
             let SplitKey { bucket, upper, .. } = self.split_key(key);
             let mut word = upper | (owner as u64 + 1);
             for entry in self.cache.get(bucket)? {
@@ -68,12 +68,6 @@ impl KeyMap {
         usize::try_from((word & mask) - 1).ok()
     }
 
-    /// Scans all members for the highest weight.
-    fn compute_owner(&self, key: u64) -> Option<usize> {
-        let members = self.members.iter().enumerate();
-        Some(members.max_by_key(|(_, member)| spread(**member ^ key))?.0)
-    }
-
     fn split_key(&self, key: u64) -> SplitKey {
         // `spread` is a bijection, so distinct keys stay distinct.
         let key = spread(key);
@@ -81,6 +75,11 @@ impl KeyMap {
         let bucket = usize::try_from(key & mask).unwrap_or_default();
         SplitKey { bucket, upper: key & !mask, mask }
     }
+}
+
+/// Scans the hashes of all members, and returns the index of the one with the highest weight.
+pub(super) fn compute_owner(members: impl Iterator<Item = u64>, key: u64) -> Option<usize> {
+    Some(members.enumerate().max_by_key(|(_, member)| spread(member ^ key))?.0)
 }
 
 /// The number of cached keys per bucket.
@@ -97,15 +96,16 @@ mod tests {
     fn used_key_is_resolved_from_cache() {
         for count in [1, 2, 100, 1_000_u64] {
             let keys = KeyMap::new((0..count).map(spread));
+            let computed = |key| compute_owner((0..count).map(spread), key);
             let used = || (0..count).map(|key| spread(key ^ 0xabcd));
             assert!(used().all(|key| keys.cached_owner(key).is_none()));
             let owners: Vec<_> = used().map(|key| keys.owner(key)).collect();
-            assert!(used().map(|key| keys.compute_owner(key)).eq(owners));
+            assert!(used().map(computed).eq(owners));
             let cached = used().filter(|key| keys.cached_owner(*key).is_some()).count() as u64;
             assert!(cached * 100 >= count * 99, "{cached} of {count}");
             // Lookups stay correct after other keys have evicted the cached entries.
             assert!((0..20 * count).all(|key| keys.owner(spread(key)).is_some()));
-            assert!(used().all(|key| keys.owner(key) == keys.compute_owner(key)));
+            assert!(used().all(|key| keys.owner(key) == computed(key)));
             assert!(keys.cache.len() as u64 <= 4 * count);
         }
         assert_eq!(KeyMap::new([].into_iter()).owner(7), None);

@@ -1,14 +1,15 @@
-//! Group routing state: this node's cached views of a group's members, and the selection of a
-//! member by round-robin, load or key.
+//! Group routing state: a group's members and cached views on this node.
 
+use std::collections::VecDeque;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
-use super::rendezvous::{KeyMap, spread};
-use crate::address::{Address, Uid};
+use super::rendezvous::spread;
+use super::view::View;
+use crate::address::Uid;
 use crate::deterministic::{HashMap, watch};
 use crate::hash::fnv1a;
 use crate::membership::profile::Profile;
@@ -20,9 +21,8 @@ use crate::service::routing::pending::PendingQueue;
 /// The local routing state of a group, shared by all [`Group`](super::Group) handles with the same
 /// name and kept while the group is in use on this node.
 ///
-/// A topic only caches the members, whose source is the shared state table. The group service calls
-/// [`invalidate`](Self::invalidate) when the group's entries or the cluster membership change, and
-/// the next lookup rebuilds the [`View`].
+/// A topic only caches the members, whose source is the shared state table. The group service
+/// reports each change, and the next lookup brings the [`View`] up to date.
 #[derive(Debug)]
 pub(super) struct Topic {
     pub(super) name: Box<str>,
@@ -32,9 +32,10 @@ pub(super) struct Topic {
     pub(super) changes: watch::Sender<()>,
     /// The members seen by any handle. The members are shared so that all handles count the same
     /// pending asks.
-    members: Mutex<HashMap<ActorPath, Arc<GroupMember>>>,
-    /// The most recent view for each selector.
-    views: Mutex<HashMap<Selector, Arc<View>>>,
+    members: Mutex<KnownMembers>,
+    views: Mutex<Views>,
+    /// The round-robin counter of the handles without a selector.
+    pub(super) round_robin: Arc<AtomicUsize>,
     /// Whether the group was looked up recently.
     pub(super) is_used: AtomicBool,
     /// The tells that are buffered until the first contact, or until a singleton is running.
@@ -46,13 +47,37 @@ pub(super) struct Topic {
     pub(super) broadcast_start: AtomicUsize,
 }
 
+#[derive(Debug, Default)]
+struct KnownMembers {
+    by_key: HashMap<Arc<str>, Arc<GroupMember>>,
+    /// The number of members that were in no cached view, but still in use, at the last pruning.
+    held: usize,
+}
+
+/// The cached views, and the changes that bring them up to date.
+#[derive(Debug, Default)]
+struct Views {
+    /// The most recent view for each selector.
+    cached: Vec<(Selector, Arc<View>)>,
+    /// The key of the changed entry for each of the latest values of the change counter.
+    changed: VecDeque<Arc<str>>,
+}
+
+/// An earlier view, and the keys of all entries that have changed since.
+pub(super) struct Outdated {
+    pub(super) view: Arc<View>,
+    pub(super) changed: Vec<Arc<str>>,
+}
+
 /// A group member, with this node's reference to the actor and its load.
 #[derive(Debug)]
 pub(super) struct GroupMember {
+    /// The key of the member's entry.
+    pub(super) key: Arc<str>,
     pub(super) path: ActorPath,
     pub(super) incarnation: Incarnation,
     /// The member's input to rendezvous hashing.
-    hash: u64,
+    pub(super) hash: u64,
     actor: OnceLock<RemoteRef>,
     /// The number of pending asks from this node.
     asks: AtomicUsize,
@@ -65,32 +90,6 @@ pub(super) struct Incarnation {
     pub(super) uid: Uid,
     /// The actor's registration number on that node.
     pub(super) registration: u64,
-}
-
-/// A snapshot of the members that a handle sees, valid for one value of the change counter.
-#[derive(Debug, Default)]
-pub(super) struct View {
-    pub(super) version: u64,
-    /// The members, sorted by path.
-    pub(super) members: Vec<Arc<GroupMember>>,
-    /// Whether any node is on standby for a singleton with the group's name.
-    pub(super) has_standby_nodes: bool,
-    /// The mapping from keys to members, built at the first lookup by key.
-    keys: OnceLock<KeyMap>,
-    /// The group's actors on this node, even while the node is leaving.
-    pub(super) local: Vec<ActorPath>,
-    /// The actors that `members` omits, because their nodes are leaving or unreachable.
-    pub(super) unavailable: Vec<Arc<GroupMember>>,
-    /// All actors by node, built at the first published message.
-    nodes: OnceLock<Vec<NodeMembers>>,
-}
-
-/// The actors of a group on one node.
-#[derive(Debug)]
-pub(super) struct NodeMembers {
-    pub(super) count: usize,
-    /// The reference through which the actors are reached together.
-    pub(super) node: Option<RemoteRef>,
 }
 
 /// How a buffered tell to an ordinary group chooses its members.
@@ -127,6 +126,7 @@ impl Topic {
             changes: watch::Sender::default(),
             members: Mutex::default(),
             views: Mutex::default(),
+            round_robin: Arc::default(),
             is_used: AtomicBool::new(true),
             pending: PendingQueue::default(),
             singleton_asks: AtomicUsize::new(0),
@@ -134,10 +134,28 @@ impl Topic {
         }
     }
 
-    /// Invalidates the cached views and notifies waiting tasks, because the members may have
+    /// Invalidates the cached views and notifies waiting tasks, because any members may have
     /// changed.
     pub(super) fn invalidate(&self) {
+        self.record(VecDeque::clear);
+    }
+
+    /// Like [`invalidate`](Self::invalidate), but only the entry with this key has changed.
+    pub(super) fn invalidate_entry(&self, key: &str) {
+        self.record(|changed| {
+            if changed.len() == MAX_CHANGES {
+                changed.pop_front();
+            }
+            changed.push_back(key.into());
+        });
+    }
+
+    fn record(&self, change: impl FnOnce(&mut VecDeque<Arc<str>>)) {
+        // The counter and the keys change under one lock, so that they always match.
+        let mut views = self.views.lock();
+        change(&mut views.changed);
         self.version.fetch_add(1, Ordering::Release);
+        drop(views);
         self.changes.send_replace(());
     }
 
@@ -146,40 +164,77 @@ impl Topic {
         self.version.load(Ordering::Acquire)
     }
 
-    /// Returns the view for `selector`, which all handles share. Calls `build` to build the view if
-    /// no current view is cached.
-    pub(super) fn view(&self, selector: &Selector, build: impl FnOnce() -> View) -> Arc<View> {
+    /// Returns the view for `selector`, which all handles share.
+    ///
+    /// If no current view is cached, calls `build` with the value of the change counter, and with
+    /// an earlier view if all changes since that view are known.
+    pub(super) fn view(
+        &self,
+        selector: &Selector,
+        build: impl FnOnce(u64, Option<Outdated>) -> View,
+    ) -> Arc<View> {
+        let views = self.views.lock();
         let version = self.version();
-        let views = || self.views.lock();
-        if let Some(view) = views().get(selector).filter(|view| view.version == version) {
-            return Arc::clone(view);
-        }
-        let view = Arc::new(build());
-        let mut views = views();
-        views.retain(|_, cached| cached.version == view.version);
-        if views.len() < MAX_VIEWS {
-            views.insert(selector.clone(), Arc::clone(&view));
-        }
+        let cached = views.cached.iter().find(|(other, _)| other == selector);
+        let outdated = match cached {
+            Some((_, view)) if view.version == version => return Arc::clone(view),
+            Some((_, view)) => views.outdated(view, version),
+            None => None,
+        };
+        // The table's listener takes this lock, and `build` reads the table.
+        drop(views);
+        let view = Arc::new(build(version, outdated));
+        let mut views = self.views.lock();
+        views.store(selector, &view);
+        let listed = views.cached.iter().map(|(_, view)| view.actors.len()).sum();
+        drop(views);
+        self.members.lock().prune(listed);
         view
     }
 
-    /// Returns a `GroupMember` for each path and incarnation in `present`. Known members are
-    /// reused, so they keep their state.
-    pub(super) fn members(&self, present: Vec<(ActorPath, Incarnation)>) -> Vec<Arc<GroupMember>> {
+    /// Returns the `GroupMember` for an entry. A known member is reused, so it keeps its state.
+    pub(super) fn member(
+        &self,
+        key: &str,
+        path: ActorPath,
+        incarnation: Incarnation,
+    ) -> Arc<GroupMember> {
         let known = &mut *self.members.lock();
-        let mut member = |(path, incarnation): (ActorPath, Incarnation)| {
-            let same = known.get(&path).filter(|member| member.incarnation == incarnation);
-            same.cloned().unwrap_or_else(|| {
-                let member = Arc::new(GroupMember::new(path.clone(), incarnation));
-                known.insert(path, Arc::clone(&member));
-                member
-            })
-        };
-        let members: Vec<_> = present.into_iter().map(&mut member).collect();
-        if known.len() > 2 * members.len() + 16 {
-            known.retain(|_, member| Arc::strong_count(member) > 1);
+        if let Some(same) = known.by_key.get(key).filter(|same| same.incarnation == incarnation) {
+            return Arc::clone(same);
         }
-        members
+        let member = Arc::new(GroupMember::new(key.into(), path, incarnation));
+        known.by_key.insert(Arc::clone(&member.key), Arc::clone(&member));
+        member
+    }
+}
+
+impl KnownMembers {
+    /// Removes the unused members, once they may outnumber the `listed` members of the views.
+    fn prune(&mut self, listed: usize) {
+        if self.by_key.len() > 2 * (listed + self.held) + 16 {
+            self.by_key.retain(|_, member| Arc::strong_count(member) > 1);
+            self.held = self.by_key.len().saturating_sub(listed);
+        }
+    }
+}
+
+impl Views {
+    /// Returns the changes from `view` up to the current `version`, if they are all known.
+    fn outdated(&self, view: &Arc<View>, version: u64) -> Option<Outdated> {
+        let count = usize::try_from(version - view.version).ok()?;
+        let changed = self.changed.range(self.changed.len().checked_sub(count)?..);
+        Some(Outdated { view: Arc::clone(view), changed: changed.cloned().collect() })
+    }
+
+    /// Caches a view, and drops the views that it replaces or that are too old to update.
+    fn store(&mut self, selector: &Selector, view: &Arc<View>) {
+        let oldest = view.version.saturating_sub(self.changed.len() as u64);
+        self.cached.retain(|(other, cached)| other != selector && cached.version >= oldest);
+        if self.cached.len() == MAX_VIEWS {
+            self.cached.remove(0);
+        }
+        self.cached.push((selector.clone(), Arc::clone(view)));
     }
 }
 
@@ -197,9 +252,9 @@ impl Drop for SingletonAsk<'_> {
 }
 
 impl GroupMember {
-    fn new(path: ActorPath, incarnation: Incarnation) -> Self {
+    fn new(key: Arc<str>, path: ActorPath, incarnation: Incarnation) -> Self {
         let hash = spread(fnv1a(path.to_string().bytes()));
-        Self { path, incarnation, hash, actor: OnceLock::new(), asks: AtomicUsize::new(0) }
+        Self { key, path, incarnation, hash, actor: OnceLock::new(), asks: AtomicUsize::new(0) }
     }
 
     /// Returns a reference to the actor. The path is resolved at the first call and then cached.
@@ -213,7 +268,7 @@ impl GroupMember {
 
     /// Returns the number of pending asks from this node, or `usize::MAX` if the member's node is
     /// unreachable.
-    fn load(&self) -> usize {
+    pub(super) fn load(&self) -> usize {
         if self.is_away() { usize::MAX } else { self.asks.load(Ordering::Relaxed) }
     }
 
@@ -241,64 +296,6 @@ impl Drop for PendingAskGuard {
     }
 }
 
-impl View {
-    pub(super) fn new(
-        version: u64,
-        members: Vec<Arc<GroupMember>>,
-        has_standby_nodes: bool,
-    ) -> Self {
-        Self { version, members, has_standby_nodes, ..Self::default() }
-    }
-
-    /// Returns the number of actors on each node, with the cached result of `resolve` for the node.
-    pub(super) fn by_node(
-        &self,
-        resolve: impl Fn(&Address) -> Option<RemoteRef>,
-    ) -> &[NodeMembers] {
-        self.nodes.get_or_init(|| {
-            let all = Vec::from_iter(self.members.iter().chain(&self.unavailable));
-            let nodes = all.chunk_by(|one, other| one.path.address() == other.path.address());
-            let nodes = nodes.map(|members| {
-                let address = members.first().and_then(|member| member.path.address());
-                NodeMembers { count: members.len(), node: address.and_then(&resolve) }
-            });
-            nodes.collect()
-        })
-    }
-
-    /// Returns the index of the least loaded member among the few that start at the round-robin
-    /// position `cursor`. The earliest member wins a tie.
-    pub(super) fn next(&self, cursor: usize) -> Option<usize> {
-        let first = cursor.checked_rem(self.members.len())?;
-        let mut best = (usize::MAX, first);
-        for index in self.candidates(first) {
-            let load = self.members.get(index)?.load();
-            if load < best.0 {
-                best = (load, index);
-            }
-            if load == 0 {
-                break;
-            }
-        }
-        Some(best.1)
-    }
-
-    /// Returns the indices of up to `MAX_CANDIDATES` members, starting at `first` and wrapping
-    /// around.
-    pub(super) fn candidates(&self, first: usize) -> impl Iterator<Item = usize> + use<> {
-        let count = self.members.len();
-        (first..first + count.min(MAX_CANDIDATES)).map(move |index| index % count.max(1))
-    }
-
-    /// Returns the member that owns `key`, by rendezvous hashing. The key keeps its owner when any
-    /// other member leaves.
-    pub(super) fn by_key(&self, key: &str) -> Option<&Arc<GroupMember>> {
-        let keys =
-            self.keys.get_or_init(|| KeyMap::new(self.members.iter().map(|member| member.hash)));
-        self.members.get(keys.owner(fnv1a(key.bytes()))?)
-    }
-}
-
 impl Selector {
     /// Returns whether the selector includes the members on a node with this profile.
     pub(crate) fn includes(&self, profile: &Profile) -> bool {
@@ -319,90 +316,28 @@ impl fmt::Display for Selector {
 
 /// The maximum number of cached views per group. Each selector has its own view.
 const MAX_VIEWS: usize = 64;
-/// The maximum number of members that are compared to find the least loaded member. Most groups
-/// have no more members than this.
-const MAX_CANDIDATES: usize = 8;
+/// The number of changes that a group remembers. A view that has missed more is built anew.
+const MAX_CHANGES: usize = 256;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn incarnation(uid: u64, registration: u64) -> Incarnation {
-        Incarnation { uid: Uid::new(uid), registration }
-    }
-
-    fn view(count: u16) -> View {
-        let topic = Topic::new("t");
-        let path = |port| format!("tcp://Test@127.0.0.1:{port}/user/a").parse().unwrap();
-        let members = (1..=count).map(|port| (path(port), incarnation(port.into(), 1)));
-        View::new(1, topic.members(members.collect()), false)
-    }
-
-    #[test]
-    fn round_robin_skips_busy_members() {
-        let view = view(3);
-        let next = |cursor| view.next(cursor).unwrap();
-        assert_eq!([next(0), next(1), next(2), next(3)], [0, 1, 2, 0]);
-        let first = Arc::clone(&view.members[0]).track_ask();
-        let second = Arc::clone(&view.members[1]).track_ask();
-        assert_eq!([next(0), next(1), next(2), next(3)], [2, 2, 2, 2]);
-        let third =
-            [Arc::clone(&view.members[2]).track_ask(), Arc::clone(&view.members[2]).track_ask()];
-        assert_eq!([next(0), next(1), next(2)], [0, 1, 0], "the least loaded member is chosen");
-        drop((first, second, third));
-        assert_eq!(next(1), 1);
-        assert_eq!(View::default().next(5), None);
-    }
-
-    #[test]
-    fn keys_spread_evenly_and_move_only_from_removed_member() {
-        let view = view(10);
-        let keys: Vec<String> = (0..10_000).map(|number| format!("customer-{number}")).collect();
-        let owners = |view: &View| -> Vec<ActorPath> {
-            keys.iter().map(|key| view.by_key(key).unwrap().path.clone()).collect()
-        };
-        let before = owners(&view);
-        for member in &view.members {
-            let count = before.iter().filter(|owner| **owner == member.path).count();
-            assert!((850..1_150).contains(&count), "one of 10 members owns {count} of 10 000 keys");
-        }
-        let mut remaining = view.members.clone();
-        let removed = remaining.remove(4);
-        for (before, after) in before.iter().zip(owners(&View::new(2, remaining, false))) {
-            assert!(*before == after || *before == removed.path);
-        }
-    }
-
-    #[test]
-    fn key_to_member_mapping_is_stable_across_versions() {
-        let keys = ["", "a", "customer-1", "customer-2", "customer-77", "Zoë"];
-        for (count, ports) in [
-            (3, [2, 2, 2, 1, 1, 2]),
-            (10, [2, 9, 6, 7, 5, 2]),
-            (1_000, [414, 319, 200, 508, 792, 372]),
-        ] {
-            let view = view(count);
-            // The second pass is served from the cache.
-            for (key, port) in keys.into_iter().zip(ports).chain(keys.into_iter().zip(ports)) {
-                let path = format!("tcp://Test@127.0.0.1:{port}/user/a");
-                assert_eq!(view.by_key(key).unwrap().path.to_string(), path, "{key}");
-            }
-        }
-    }
-
     #[test]
     fn restarted_member_gets_new_state_and_stale_members_are_evicted() {
         let topic = Topic::new("t");
-        let path: ActorPath = "tcp://Test@127.0.0.1:1/user/a".parse().unwrap();
-        let first = topic.members(vec![(path.clone(), incarnation(1, 1))]);
-        let _guard = Arc::clone(&first[0]).track_ask();
-        let again = topic.members(vec![(path.clone(), incarnation(1, 1))]);
-        assert!(Arc::ptr_eq(&first[0], &again[0]));
-        assert_eq!(topic.members(vec![(path, incarnation(1, 2))])[0].load(), 0);
-        for number in 0..1_000 {
-            let path = format!("tcp://Test@127.0.0.1:1/user/{number}").parse().unwrap();
-            drop(topic.members(vec![(path, incarnation(1, 1))]));
+        let member = |name: u32, registration| {
+            let path = format!("tcp://Test@127.0.0.1:1/user/{name}");
+            let incarnation = Incarnation { uid: Uid::new(1), registration };
+            topic.member(&path, path.parse().unwrap(), incarnation)
+        };
+        let guard = member(0, 1).track_ask();
+        assert!(Arc::ptr_eq(guard.member(), &member(0, 1)));
+        assert_eq!(member(0, 2).load(), 0);
+        for name in 0..1_000 {
+            drop(member(name, 1));
         }
-        assert!(topic.members.lock().len() < 50);
+        topic.view(&Selector::default(), |_, _| View::default());
+        assert!(topic.members.lock().by_key.len() < 50);
     }
 }

@@ -33,7 +33,7 @@ impl Relay {
         let upstream = Arc::<Upstream>::default();
         let listener = Arc::clone(&upstream);
         replica.listen(move |changed| {
-            if changed.contains(NODES) {
+            if changed.contains_key(NODES) {
                 listener.wake.notify_one();
             }
         });

@@ -20,12 +20,19 @@ impl Groups {
         let listener = Arc::downgrade(self);
         catalog.listen(move |changed| {
             let Some(groups) = listener.upgrade() else { return };
-            if let Some(core) = groups.core.upgrade().filter(|_| changed.contains(NODES)) {
+            if let Some(core) = groups.core.upgrade().filter(|_| changed.contains_key(NODES)) {
                 groups.refresh_members(&core);
             }
-            let names = changed.iter().filter_map(|state| state.strip_prefix(PREFIX));
-            for name in names {
-                groups.invalidate(name);
+            for (state, keys) in changed {
+                let topic = state.strip_prefix(PREFIX).and_then(|name| groups.topic_in_use(name));
+                let Some(topic) = topic else { continue };
+                let Some(keys) = keys else {
+                    topic.invalidate();
+                    continue;
+                };
+                for key in keys {
+                    topic.invalidate_entry(key);
+                }
             }
         });
     }
@@ -39,6 +46,12 @@ impl Groups {
             entries.sort_by(|one, other| one.key.cmp(&other.key));
         }
         entries
+    }
+
+    /// Returns one entry of a group.
+    pub(super) fn entry(&self, name: &str, key: &str) -> Option<Arc<Entry>> {
+        let state = state_of(name);
+        self.states.get(&state, key).or_else(|| self.catalog.as_ref()?.get(&state, key))
     }
 
     /// Returns the cluster members that a client knows from the catalog.

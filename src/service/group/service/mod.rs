@@ -9,6 +9,7 @@ mod catalog;
 mod entry;
 mod maintenance;
 mod singletons;
+mod views;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -19,7 +20,7 @@ use tokio::time::timeout;
 use self::entry::{EntryId, GROUP_ENTRY, GroupEntry, PREFIX, is_about};
 use super::GroupError;
 use super::publish::Hub;
-use super::topic::{Incarnation, Selector, Topic, View};
+use super::topic::{Selector, Topic};
 use crate::address::{Address, Uid};
 use crate::deterministic::{HashMap, HashSet};
 use crate::membership::profile::Profile;
@@ -145,7 +146,9 @@ impl Groups {
         if topics.len().is_power_of_two() {
             topics.retain(|_, topic| topic.strong_count() > 0);
         }
-        let topic = Arc::new(Topic::new(name));
+        let mut topic = Topic::new(name);
+        topic.round_robin = self.round_robin(name, &Selector::default());
+        let topic = Arc::new(topic);
         topics.insert(name.into(), Arc::downgrade(&topic));
         drop(topics);
         let mut recent = self.recent.lock();
@@ -187,51 +190,7 @@ impl Groups {
         names.retain(|name| !name.starts_with(INTERNAL_SINGLETON_PREFIX));
         names.sort_unstable();
         names.dedup();
-        let has_members =
-            |name: &&str| !self.view(&Topic::new(name), &Selector::default()).members.is_empty();
-        names.into_iter().filter(has_members).map(str::to_owned).collect()
-    }
-
-    /// Returns the current members of a group.
-    pub(super) fn view(&self, topic: &Topic, selector: &Selector) -> View {
-        let number = topic.version();
-        let live_nodes = Arc::clone(&self.live_nodes.read());
-        let mut members = Vec::new();
-        let mut unavailable = Vec::new();
-        let mut has_standby = false;
-        let own_address = self.core.upgrade().map(|core| core.address().clone());
-        let mut local = Vec::new();
-        for entry in self.entries(&topic.name) {
-            let Some((path, value)) = GroupEntry::read(&entry) else { continue };
-            let address = path
-                .as_ref()
-                .map_or_else(|| entry.key.parse().ok(), |path| path.address().cloned());
-            let Some(node) = address.and_then(|address| live_nodes.0.get(&address)) else {
-                continue;
-            };
-            if node.uid.get() != value.uid || !selector.includes(&node.profile) {
-                continue;
-            }
-            let incarnation =
-                Incarnation { uid: node.uid, registration: value.registration.unwrap_or(0) };
-            local
-                .extend(path.iter().filter(|path| path.address() == own_address.as_ref()).cloned());
-            match path {
-                None => has_standby |= !node.has_left,
-                Some(_) if !node.knows_local_node => {}
-                Some(path) if node.is_available => members.push((path, incarnation)),
-                Some(path) => unavailable.push((path, incarnation)),
-            }
-        }
-        // A possibly unreachable member is better than an empty group, unless a standby node will
-        // soon replace the member.
-        if members.is_empty() && !has_standby {
-            members = std::mem::take(&mut unavailable);
-        }
-        let mut view = View::new(number, topic.members(members), has_standby);
-        view.local = local;
-        view.unavailable = topic.members(unavailable);
-        view
+        names.into_iter().filter(|name| self.has_member(name)).map(str::to_owned).collect()
     }
 
     /// Adds a local actor to an ordinary group.
@@ -348,17 +307,17 @@ impl Groups {
         Ok(Write::new(Arc::clone(core), entry))
     }
 
-    fn invalidate(&self, name: &str) {
-        let topic = self.topics.lock().get(name).and_then(Weak::upgrade);
-        if let Some(topic) = topic {
-            topic.invalidate();
-        }
+    /// Returns the topic of a group, if the group is in use on this node.
+    fn topic_in_use(&self, name: &str) -> Option<Arc<Topic>> {
+        self.topics.lock().get(name).and_then(Weak::upgrade)
     }
 
     /// Handles a new entry in the shared state table. Called under the table's lock.
     fn on_entry(self: &Arc<Self>, entry: &Entry) {
         let Some(name) = entry.state.strip_prefix(PREFIX) else { return };
-        self.invalidate(name);
+        if let Some(topic) = self.topic_in_use(name) {
+            topic.invalidate_entry(&entry.key);
+        }
         let Some(core) = self.core.upgrade() else { return };
         self.ensure_started(&core);
         if is_about(core.address(), entry) {

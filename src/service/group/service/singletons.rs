@@ -136,15 +136,14 @@ impl Groups {
         let has_given_up =
             is_member && core.is_stopping() && self.cluster.view().borrow().is_outside();
         let is_known = FirstContact::missing(core).is_none() && !has_given_up;
-        let select = |selector: &Selector| topic.view(selector, || self.view(topic, selector));
         let actor = |member: &Arc<GroupMember>| member.actor(core).ok().cloned();
-        let all = select(&Selector::default());
+        let all = self.view(topic, &Selector::default());
         let choice = tell.choice.as_ref().and_then(|choice| choice.downcast_ref::<Choice>());
         let Some(Choice { selector, target }) = choice.filter(|_| !all.has_standby_nodes) else {
-            let first = all.members.first().and_then(actor);
+            let first = all.members.get(0).and_then(actor);
             return first.filter(|actor| !actor.is_unreachable()).map(Receivers::One);
         };
-        let view = select(selector);
+        let view = self.view(topic, selector);
         let needs_all = !matches!(target, Target::Any);
         if is_starting && needs_all || view.members.is_empty() && (is_starting || !is_known) {
             return None;
