@@ -39,16 +39,17 @@ impl Description {
 impl<'a> Described<'a> {
     /// Returns the conversion into the layouts of the node's entry for the wire name, or `None` if
     /// the messages need none.
-    ///
-    /// The entry is required because finding the entry of a composite publishes its shape.
     #[inline]
     pub(crate) fn conversion(
         self,
-        _: &CodecEntry,
+        entry: &CodecEntry,
     ) -> Result<Option<&'a Arc<Conversion>>, DecodeError> {
         let Description { format, plan, .. } = &**self.description;
-        let local = LocalTypes::registered(self.registry);
-        let plan = plan.get_or_init(|| Ok(local.plan(format, Usage::Message)?.map(Arc::new)));
+        let plan = plan.get_or_init(|| {
+            let own = &entry.descriptor().part_descriptors();
+            let local = LocalTypes { registry: self.registry, own };
+            Ok(local.plan(format, Usage::Message)?.map(Arc::new))
+        });
         plan.as_ref().map(Option::as_ref).map_err(Clone::clone)
     }
 

@@ -6,6 +6,7 @@
 
 mod incomplete;
 mod links;
+mod positions;
 mod simulation;
 mod stores;
 mod undeclared;

@@ -22,7 +22,7 @@
 //! | `evolve` | Lets the type change in place: builds match fields and variants by name, and do not compare schema hashes. |
 //! | `ignore("coupon", "lines.discount")` | Discards these fields, which the type no longer has. Implies `evolve`. |
 //! | `earlier = "…"` | Gives the format of values that were stored without a layout. |
-//! | `by_position` | Accepts a bincode type with an incomplete layout, or a stored Postcard type without a schema hash. A change of such a type can be misread. |
+//! | `by_position` | Accepts a type with an incomplete layout in bincode or Postcard, or a stored Postcard type without a schema hash. A change of such a type can be misread. |
 //! | `into = AddItem` | Marks the type as an old version, which is decoded and then converted with `From`. |
 //! | `until_understood("shop.v1.AddItem" => AddItemV1)` | Sends the given older version to peers that are not known to accept this version. |
 //! | `schema = 0x1f3a` or `schema = none` | Overrides or disables the computed schema hash. |

@@ -7,8 +7,9 @@
 //!
 //! The format is not self-describing. The order and types of the fields define the schema, so a
 //! changed type needs a new manifest. Nodes compare the layouts of their types, and refuse a
-//! message whose fields or variants have moved. The serde attributes `flatten`, `tag`, `untagged`
-//! and `skip_serializing_if` are not supported.
+//! message whose fields or variants have moved. A node does not start if it cannot trace the whole
+//! layout of a type. The serde attributes `flatten`, `tag`, `untagged` and `skip_serializing_if`
+//! are not supported.
 //!
 //! # Size and speed
 //!
@@ -45,11 +46,15 @@
 //! ```
 #![forbid(unsafe_code)]
 
+mod omissions;
+
 use postcard::ser_flavors::Flavor;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tellwire_proto::codec::format::Traceable;
+use tellwire_proto::codec::format::{Traceable, Traced};
 use tellwire_proto::codec::{Bincode, Codec, CodecFault, Part, guard};
+
+use self::omissions::Watched;
 
 /// The codec for version 1 of the postcard format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,7 +67,16 @@ impl<M: Serialize + DeserializeOwned> Codec<M> for Postcard {
     const LAYOUT: Option<Traceable> = <Bincode as Codec<M>>::LAYOUT;
 
     fn encode(message: &M, out: &mut Vec<u8>) -> Result<(), CodecFault> {
-        postcard::serialize_with_flavor(message, AppendWriter(out)).map_err(CodecFault::encode)
+        postcard::serialize_with_flavor(&Watched(message), AppendWriter(out))
+            .map_err(CodecFault::encode)
+    }
+
+    // A value that departs from its layout in bincode does so in postcard too.
+    fn encode_checked(message: &M, out: &mut Vec<u8>, traced: &Traced) -> Result<(), CodecFault> {
+        let start = out.len();
+        Bincode::encode_checked(message, out, traced)?;
+        out.truncate(start);
+        Self::encode(message, out)
     }
 
     // Without inlining, the decoded message is moved two more times on the way to the caller. For a

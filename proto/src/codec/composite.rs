@@ -149,8 +149,8 @@ macro_rules! composite {
             }
 
             fn list_parts(versions: [usize; 2], out: &mut Vec<Descriptor>) {
-                $(if let Some([preferred, ..]) = $part::ENCODINGS.get(versions[$index]) {
-                    preferred.descriptor().list_as_part(out);
+                $(if let Some(preferred) = parts::descriptor::<$part>(versions[$index]) {
+                    preferred.list_as_part(out);
                 })*
             }
 
@@ -347,7 +347,8 @@ fn entry<M: Composite>(wire_name: &str) -> Option<&'static CodecEntry> {
             #[cfg(feature = "json")]
             entries.extend(AllVersions::<M>::JSON_ENTRIES.get(index).map(|new| new(&version.name)));
         }
-        entries
+        let own = const { Descriptor::of::<M>() };
+        entries.into_iter().map(|entry| entry.with_parts_of(&own)).collect()
     });
     let name = wire_name.split_once(':')?;
     entries.iter().find(|entry| entry.key() == name)

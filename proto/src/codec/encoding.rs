@@ -25,6 +25,8 @@ pub struct Encoding<M> {
     pub(super) checked: Option<WriteChecked<M>>,
     /// The encoder for this version of the message as a part of a composite.
     part: Option<Write<M>>,
+    /// The checked writer for an older version as a part of a composite.
+    pub(super) checked_part: Option<WriteChecked<M>>,
 }
 
 /// A function like [`Codec::encode_with_check`].
@@ -47,8 +49,8 @@ impl<M: 'static> Encoding<M> {
         };
         let descriptor = Descriptor::new::<M, C>(manifest).with_schema(schema);
         let checked: WriteChecked<M> = C::encode_with_check;
-        let checked = if descriptor.may_have_layout() { Some(checked) } else { None };
-        Self { descriptor, encode: C::encode, checked, part }
+        let checked = if descriptor.needs_layout() { Some(checked) } else { None };
+        Self { descriptor, encode: C::encode, checked, part, checked_part: None }
     }
 
     /// Creates an encoding that converts the message to the older version `O` before encoding.
@@ -64,7 +66,7 @@ impl<M: 'static> Encoding<M> {
         let part: Option<Write<M>> = match C::PART {
             Some(_) => Some(|message, out| match C::PART {
                 Some(part) => (part.write)(&O::from(message), out),
-                None => Err(CodecFault::encode("the format does not support composite messages")),
+                None => Err(CodecFault::encode(NO_PARTS)),
             }),
             None => None,
         };
@@ -73,8 +75,13 @@ impl<M: 'static> Encoding<M> {
         let checked: WriteChecked<M> = |message, out, traced, check| {
             C::encode_with_check(&O::from(message), out, traced, check)
         };
-        let checked = if descriptor.may_have_layout() { Some(checked) } else { None };
-        Self { descriptor, encode, checked, part }
+        let checked = if descriptor.needs_layout() { Some(checked) } else { None };
+        let checked_part: WriteChecked<M> = |message, out, traced, check| match C::PART {
+            Some(part) => (part.write_checked)(&O::from(message), out, traced, check),
+            None => Err(CodecFault::encode(NO_PARTS)),
+        };
+        let checked_part = if part.is_some() { Some(checked_part) } else { None };
+        Self { descriptor, encode, checked, part, checked_part }
     }
 
     /// Sets the declarations about changes of the type.
@@ -241,3 +248,5 @@ impl<M> fmt::Debug for Encoding<M> {
         write!(f, "Encoding({}:{})", self.descriptor.codec, self.descriptor.manifest)
     }
 }
+
+const NO_PARTS: &str = "the format does not support composite messages";

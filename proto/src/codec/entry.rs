@@ -137,6 +137,12 @@ impl CodecEntry {
         self
     }
 
+    /// Lets the entry of a composite list its parts, which a registry need not contain.
+    pub(super) const fn with_parts_of(mut self, composite: &Descriptor) -> Self {
+        self.descriptor.parts = composite.parts;
+        self
+    }
+
     /// Returns the properties that two builds compare.
     #[doc(hidden)]
     pub const fn descriptor(&self) -> &Descriptor {

@@ -326,7 +326,7 @@ fn decode_part<T: RemoteMessage + Serialize + DeserializeOwned>(
 }
 
 /// Adds the wire name of a part to the description of its fault.
-fn in_part(fault: CodecFault, codec: &str, manifest: &str) -> CodecFault {
+pub(super) fn in_part(fault: CodecFault, codec: &str, manifest: &str) -> CodecFault {
     let describe = |reason| format!("in `{codec}:{manifest}`: {reason}");
     match fault {
         CodecFault::Encode(reason) => CodecFault::Encode(describe(reason)),

@@ -20,6 +20,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 #[doc(hidden)]
 pub use self::accepted::{Accepted, ListFault};
 #[doc(hidden)]
+pub use self::bincode::{note_omitted, note_tuple};
+#[doc(hidden)]
 pub use self::builtin::PLAIN;
 #[doc(hidden)]
 pub use self::bytes::Bytes;

@@ -2,7 +2,8 @@
 //!
 //! A composite is encoded in bincode if its parts are, and as a fallback for any other composite.
 //! Bincode writes values consecutively, so each part can be encoded and decoded separately, in its
-//! own version. The sender announces the layout of each part, whichever codec its type prefers.
+//! own version. The sender announces the layout of each part, whichever codec its type prefers,
+//! and does not write a part without a complete layout.
 
 use std::fmt;
 
@@ -10,6 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::bincode::{ReadError, Values};
+use super::encoding::WriteChecked;
 use super::layout::Traceable;
 use super::{Bincode, Codec, CodecFault};
 
@@ -19,6 +21,7 @@ use super::{Bincode, Codec, CodecFault};
 /// versions.
 pub struct Part<M> {
     pub(super) write: Write<M>,
+    pub(super) write_checked: WriteChecked<M>,
     pub(super) read: Read<M>,
     pub(super) layout: Traceable,
 }
@@ -34,6 +37,7 @@ impl<M: Serialize + DeserializeOwned> Part<M> {
     pub const fn of_serde() -> Self {
         Self {
             write: <Bincode as Codec<M>>::encode,
+            write_checked: <Bincode as Codec<M>>::encode_with_check,
             read: |values| values.read(),
             layout: Traceable::of::<M>(),
         }

@@ -254,7 +254,7 @@ impl CodecRegistry {
         entries.flatten().filter(move |(listed, _)| *listed == manifest).map(|(_, path)| path)
     }
 
-    /// Traces the layout of each bincode type, as a node does when it starts.
+    /// Traces the layout of each bincode and Postcard type, as a node does when it starts.
     ///
     /// # Errors
     /// Returns `RegistryError::IncompleteLayout` for the first type that has an incomplete layout
@@ -319,8 +319,8 @@ pub enum RegistryError {
         /// The missing entries, in the order of the table.
         entries: Vec<&'static CodecEntry>,
     },
-    /// A part of a bincode type cannot be traced, so another build would misread a change of that
-    /// part. Change the type or its codec, or declare `by_position`.
+    /// A part of a bincode or Postcard type cannot be traced, so another build would misread a
+    /// change of that part. Change the type or its codec, or declare `by_position`.
     #[error("`{}` of {} has an incomplete layout: {why}", entry.wire_name(), entry.origin())]
     IncompleteLayout {
         /// The entry of the type.

@@ -206,7 +206,7 @@ impl Negotiation {
             Err(error) => SendFailure::other(error),
             Ok(()) => SendFailure::other(TellError::UnknownToPeer { manifest: M::MANIFEST }),
         };
-        match self.choice::<M>().unwrap_or(Choice::Send(fallback_form::<M>())) {
+        match self.choice::<M>().unwrap_or_else(|| Choice::Send(fallback_form::<M>())) {
             Choice::Send(form) => {
                 let encoding = encodings::<M>().nth(usize::from(form)).ok_or_else(unknown)?;
                 Ok(ChosenEncoding { encoding, form, is_provisional: self.is_provisional::<M>() })
@@ -515,9 +515,10 @@ const fn has_alternatives<M>(versions: &[&[Encoding<M>]]) -> bool {
 /// fallback is the oldest version in its first format.
 fn fallback_form<M: RemoteMessage>() -> u8 {
     // A peer that lists none of a composite's parts uses its own types for the parts, and gets the
-    // newest version in bincode.
+    // newest version in bincode, if all parts have layouts.
     if M::MADE.is_some() {
-        return u8::from(M::ENCODINGS.first().is_some_and(|formats| formats.len() > 1));
+        let unframed = M::ENCODINGS.first().and_then(|formats| formats.get(1));
+        return u8::from(unframed.is_some_and(|it| it.descriptor().has_bincode_form()));
     }
     let newer = M::ENCODINGS.split_last().map_or(&[][..], |(_, newer)| newer);
     let before: usize = newer.iter().map(|version| version.len()).sum();

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use self::read::ReadCause;
 pub(super) use self::read::{ReadError, Reader};
 pub(super) use self::write::{WriteError, Writer, has_omitted, take_omitted};
+pub use self::write::{note_omitted, note_tuple};
 use super::CodecFault;
 use super::guard::{Budget, Guard};
 

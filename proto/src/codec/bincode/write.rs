@@ -51,6 +51,21 @@ pub(in crate::codec) fn take_omitted() -> bool {
     HAS_OMITTED.replace(false)
 }
 
+/// Notes that a value has left out a field, so that a link checks the value.
+#[inline(always)]
+pub fn note_omitted() {
+    HAS_OMITTED.set(true);
+}
+
+/// Notes a tuple struct or variant that is shorter than a pair, and may thus have left out an
+/// element. The length is a constant unless the type has `skip_serializing_if`.
+#[inline(always)]
+pub fn note_tuple(length: usize) {
+    if length < 2 {
+        note_omitted();
+    }
+}
+
 /// An encoding error. The error is boxed to fit a machine word, because the result of every field
 /// reserves space for the error.
 #[derive(Debug)]
@@ -259,7 +274,8 @@ impl Serializer for &mut Writer<'_> {
     }
 
     #[inline]
-    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<Self, WriteError> {
+    fn serialize_tuple_struct(self, _: &'static str, length: usize) -> Result<Self, WriteError> {
+        note_tuple(length);
         Ok(self)
     }
 
@@ -269,8 +285,9 @@ impl Serializer for &mut Writer<'_> {
         _: &'static str,
         variant: u32,
         _: &'static str,
-        _: usize,
+        length: usize,
     ) -> Result<Self, WriteError> {
+        note_tuple(length);
         self.write_varint(variant.into())?;
         Ok(self)
     }
@@ -289,12 +306,13 @@ impl Serializer for &mut Writer<'_> {
     #[inline]
     fn serialize_struct_variant(
         self,
-        name: &'static str,
+        _: &'static str,
         variant: u32,
-        variant_name: &'static str,
-        fields: usize,
+        _: &'static str,
+        _: usize,
     ) -> Result<Self, WriteError> {
-        self.serialize_tuple_variant(name, variant, variant_name, fields)
+        self.write_varint(variant.into())?;
+        Ok(self)
     }
 
     #[inline]
@@ -347,7 +365,7 @@ macro_rules! impl_named_compound {
 
             #[inline]
             fn skip_field(&mut self, _: &'static str) -> Result<(), WriteError> {
-                HAS_OMITTED.set(true);
+                note_omitted();
                 Ok(())
             }
 

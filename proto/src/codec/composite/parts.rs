@@ -3,6 +3,8 @@
 use super::BINCODE;
 use super::container::{Codecs, Part};
 use crate::codec::encoding::{Accepts, WriteChecked};
+use crate::codec::format::Descriptor;
+use crate::codec::framed::in_part;
 use crate::codec::layout::{Check, Traceable, Traced};
 use crate::codec::part::Write;
 use crate::codec::{Bincode, Codec, CodecFault, Encoding, RemoteMessage};
@@ -34,9 +36,8 @@ pub(super) fn write<T: Part>(
     out: &mut Vec<u8>,
     check: Option<Check>,
 ) -> Result<(), CodecFault> {
-    if let Some((check, (write, layout))) = check.and_then(|it| Some((it, checked::<T>(version)?)))
-    {
-        let traced = layout?;
+    if let Some((check, write)) = check.and_then(|it| Some((it, checked_writer::<T>(version)?))) {
+        let traced = layout::<T>(version)?;
         for (index, part) in parts.iter().enumerate() {
             write(part, out, traced, check.for_part(index + 1 == parts.len()))?;
         }
@@ -49,21 +50,40 @@ pub(super) fn write<T: Part>(
     parts.iter().try_for_each(|part| write(part, out))
 }
 
-/// The layout with which a part is written, if it has one, or the reason to refuse its type.
-type LayoutToWrite = Result<Option<&'static Traced>, CodecFault>;
-
-/// Returns the checked writer and the layout for a version of a part in bincode.
-fn checked<T: Part>(version: usize) -> Option<(WriteChecked<T>, LayoutToWrite)> {
-    let mut encodings = T::ENCODINGS.get(version)?.iter();
-    if let Some(encoding) = encodings.find(|encoding| encoding.codec() == BINCODE) {
-        return Some((encoding.checked?, encoding.descriptor().layout_to_write()));
+/// Returns the checked writer for a version of a part in bincode, unless the part is built in.
+fn checked_writer<T: Part>(version: usize) -> Option<WriteChecked<T>> {
+    let encodings = T::ENCODINGS.get(version)?;
+    if let Some(encoding) = in_bincode(encodings) {
+        return encoding.checked;
     }
     // A part that has only other codecs is still written in bincode for a composite's fallback.
-    if const { cfg!(panic = "unwind") && Codecs::of::<T>().is_framed() } {
-        let write: WriteChecked<T> = Bincode::encode_with_check;
-        return (version == 0).then(|| (write, Ok(Traceable::of::<T>().trace())));
+    if const { Codecs::of::<T>().is_framed() } && version == 0 {
+        return Some(Bincode::encode_with_check);
     }
-    None
+    encodings.iter().find_map(|encoding| encoding.checked_part)
+}
+
+/// Returns the layout with which a part is written in bincode, or the reason to refuse its type.
+fn layout<T: Part>(version: usize) -> Result<Option<&'static Traced>, CodecFault> {
+    if let Some(encoding) = T::ENCODINGS.get(version).and_then(|it| in_bincode(it)) {
+        return Ok(encoding.descriptor().layout_to_write()?);
+    }
+    let Some(part) = descriptor::<T>(version) else { return Ok(None) };
+    part.layout_as_part().map_err(|gap| in_part(gap.into(), part.codec, part.manifest))
+}
+
+fn in_bincode<T: 'static>(encodings: &[Encoding<T>]) -> Option<&Encoding<T>> {
+    encodings.iter().find(|encoding| encoding.codec() == BINCODE)
+}
+
+/// Returns the descriptor of a version of a part in its preferred codec.
+pub(super) fn descriptor<T: Part>(version: usize) -> Option<Descriptor> {
+    // Every part is a serde type, even if its codec does not use serde.
+    let own = const {
+        let is_needed = T::MADE.is_none() && Codecs::of::<T>().is_framed();
+        if is_needed { Some(Traceable::of::<T>()) } else { None }
+    };
+    Descriptor::of_part(T::ENCODINGS.get(version)?, own.filter(|_| version == 0))
 }
 
 pub(super) fn is_accepted<T: RemoteMessage>(version: usize, accepts: Accepts<'_>) -> bool {

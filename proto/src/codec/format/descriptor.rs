@@ -23,6 +23,8 @@ pub struct Descriptor {
     traceable: Option<Traceable>,
     /// The layout of the type inside a composite that is written in bincode.
     traceable_part: Option<Traceable>,
+    /// Whether one of the type's codecs needs a layout, so that every build traces the type.
+    is_always_traced: bool,
     /// The function through which the fields are checked, if the codec writes their names.
     pub(in crate::codec) reencode: Option<Reencode>,
 }
@@ -88,6 +90,7 @@ impl Descriptor {
             is_older: false,
             traceable: None,
             traceable_part: None,
+            is_always_traced: false,
             reencode: None,
         }
     }
@@ -109,14 +112,34 @@ impl Descriptor {
         // tellwire's own types never change, and a composite is described by its parts.
         let (traceable, traceable_part) = match manifest.as_bytes() {
             [b't', b'e', b'l', b'l', b'w', b'i', b'r', b'e', b'.', b'v', ..] => (None, None),
-            // Tracing can panic, which must not end a program that has chosen another codec.
             _ => match C::PART {
-                Some(part) if cfg!(panic = "unwind") => (C::LAYOUT, Some(part.layout)),
-                _ => (C::LAYOUT, None),
+                Some(part) => (C::LAYOUT, Some(part.layout)),
+                None => (C::LAYOUT, None),
             },
         };
-        let reencode = Reencoder::<M, C>::FUNCTION;
-        Self { traceable, traceable_part, reencode, ..Self::untyped(C::NAME, manifest) }
+        Self {
+            traceable,
+            traceable_part,
+            is_always_traced: traceable.is_some(),
+            reencode: Reencoder::<M, C>::FUNCTION,
+            ..Self::untyped(C::NAME, manifest)
+        }
+    }
+
+    /// Returns the descriptor of a composite's part in its preferred codec. `own` is the layout for
+    /// a type whose codecs supply none.
+    pub(in crate::codec) fn of_part<M: 'static>(
+        encodings: &[Encoding<M>],
+        own: Option<Traceable>,
+    ) -> Option<Self> {
+        let preferred = encodings.first()?.descriptor();
+        let own = own.filter(|_| !preferred.manifest.starts_with("tellwire.v"));
+        let mut all = encodings.iter().map(Encoding::descriptor);
+        Some(Self {
+            is_always_traced: all.clone().any(|it| it.is_always_traced),
+            traceable_part: all.find_map(|it| it.traceable_part).or(own),
+            ..*preferred
+        })
     }
 
     /// Replaces the schema hash.
@@ -140,10 +163,18 @@ impl Descriptor {
     }
 
     /// Returns this type of another codec as a part of a composite that is written in bincode.
-    /// Returns `None` if such a part has no layout.
+    /// Returns `None` for a built-in type, and for a name without a serde type.
     pub(super) fn as_bincode_part(&self) -> Option<Self> {
-        let part = Self { codec: BINCODE, traceable: self.traceable_part, reencode: None, ..*self };
-        (self.codec != BINCODE && !self.is_by_position() && part.traced().is_some()).then_some(part)
+        let traceable = Some(self.traceable_part.filter(|_| self.codec != BINCODE)?);
+        Some(Self { codec: BINCODE, traceable, reencode: None, ..*self })
+    }
+
+    /// Returns whether this build traces a part in order to write it in bincode.
+    ///
+    /// Tracing can panic, which must not end a program that has chosen another codec. A reader
+    /// traces in every build, because the writer's layout shows that the type survives tracing.
+    pub(super) fn is_traced_as_part(&self) -> bool {
+        cfg!(panic = "unwind") || self.is_always_traced
     }
 
     /// Returns whether a program that aborts on a panic traces the type. A type whose code unwraps
@@ -159,6 +190,11 @@ impl Descriptor {
         let mut registered = self.is_older.then(|| LINKED.get(self.manifest)).into_iter().flatten();
         is_declared(self)
             || registered.any(|entries| entries.iter().any(|entry| is_declared(entry.descriptor())))
+    }
+
+    /// Returns whether the codec writes by position, so that only a layout reveals a change.
+    pub(in crate::codec) const fn needs_layout(&self) -> bool {
+        self.traceable.is_some()
     }
 
     /// Returns whether the codec and the manifest allow values to be read through a layout.
@@ -227,7 +263,11 @@ impl Descriptor {
             None => local.written(),
         });
         if self.codec == BINCODE {
-            for part in self.part_descriptors().iter().filter_map(Self::as_bincode_part) {
+            let is_described = |part: &&Self| {
+                !part.is_by_position() && matches!(part.layout_as_part(), Ok(Some(_)))
+            };
+            let parts = self.part_descriptors();
+            for part in parts.iter().filter(is_described).filter_map(Self::as_bincode_part) {
                 format = format!("{format} {}", part.written());
             }
         }

@@ -1,7 +1,8 @@
 //! Gaps: the parts of a type in which neither a layout nor a hash would reveal a change.
 //!
-//! A bincode type with an opaque part, or without a layout, is refused unless it declares
-//! `by_position`. With that option, these rules apply:
+//! A bincode or Postcard type with an opaque part, or without a layout, is refused unless it
+//! declares `by_position`. Such a type of any other codec is not written into a bincode composite.
+//! With that option, these rules apply to bincode:
 //!
 //! - A value that needs a conversion and contains an opaque part is refused. So is such a value
 //!   with another schema hash, unless `earlier` lists that hash. Otherwise, a writer's opaque part
@@ -20,12 +21,14 @@ use crate::codec::{CodecError, CodecFault, shorten};
 /// The reason why another build could misread a type. The text names the part and the remedy.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::codec) enum Gap {
-    /// A bincode type has no layout at all.
+    /// A type has no layout at all.
     NoLayout,
-    /// The layout of a bincode type lacks a part.
+    /// The layout of a type lacks a part.
     Opaque(&'static OpaquePart),
     /// A Postcard type is to be stored without a schema hash.
     NoHash,
+    /// A part of another codec is to be written in bincode, but has no complete layout.
+    InBincode,
 }
 
 impl Descriptor {
@@ -33,8 +36,8 @@ impl Descriptor {
     /// stored value.
     ///
     /// # Errors
-    /// Returns `CodecError` for a bincode type with an incomplete layout, and for a Postcard type
-    /// without a schema hash, unless the type declares `by_position`.
+    /// Returns `CodecError` for a bincode or Postcard type with an incomplete layout, and for a
+    /// Postcard type without a schema hash, unless the type declares `by_position`.
     pub fn check_storable(&self) -> Result<(), CodecError> {
         for local in [*self].into_iter().chain(self.part_descriptors()) {
             let lacks_hash =
@@ -46,25 +49,39 @@ impl Descriptor {
         Ok(())
     }
 
+    /// Returns whether every part of a composite can be written in bincode.
+    #[must_use]
+    pub fn has_bincode_form(&self) -> bool {
+        self.part_descriptors().iter().all(|part| part.layout_as_part().is_ok())
+    }
+
     /// Returns the layout that describes the written values, if the type has one.
     ///
     /// A node checks its registered types when it starts. This check covers all other types.
-    pub(in crate::codec) fn layout_to_write(&self) -> Result<Option<&'static Traced>, CodecFault> {
-        let traced = self.traced();
-        self.gap_in(traced).map_or(Ok(traced), |gap| Err(gap.into()))
-    }
-
-    /// Returns what the layout of a bincode type lacks, unless the type declares `by_position`.
-    pub(in crate::codec) fn gap(&self) -> Option<Gap> {
-        self.gap_in(self.traced())
-    }
-
-    fn gap_in(&self, traced: Option<&'static Traced>) -> Option<Gap> {
+    pub(in crate::codec) fn layout_to_write(&self) -> Result<Option<&'static Traced>, Gap> {
+        let traced = self.traced().or_else(|| self.compared_layout());
         let gap = match traced {
-            Some(traced) => Gap::Opaque(traced.opaque_part()?),
-            None => self.may_have_layout().then_some(Gap::NoLayout)?,
+            Some(traced) => traced.opaque_part().map(Gap::Opaque),
+            None => self.needs_layout().then_some(Gap::NoLayout),
         };
-        (!self.is_by_position()).then_some(gap)
+        gap.filter(|_| !self.is_by_position()).map_or(Ok(traced), Err)
+    }
+
+    /// Like [`layout_to_write`](Self::layout_to_write), for a part of a composite in bincode.
+    pub(in crate::codec) fn layout_as_part(&self) -> Result<Option<&'static Traced>, Gap> {
+        match self.as_bincode_part() {
+            Some(part) if self.is_traced_as_part() => {
+                part.layout_to_write().map_err(|_| Gap::InBincode)
+            }
+            Some(_) if self.is_by_position() => Ok(None),
+            Some(_) => Err(Gap::InBincode),
+            None => self.layout_to_write(),
+        }
+    }
+
+    /// Returns what the layout of a type lacks, unless the type declares `by_position`.
+    pub(in crate::codec) fn gap(&self) -> Option<Gap> {
+        self.layout_to_write().err()
     }
 }
 
@@ -84,6 +101,7 @@ impl fmt::Display for Gap {
                 write!(f, "`{}` cannot be traced, because {cause}", shorten(path))?;
             }
             Self::NoHash => f.write_str(NO_HASH)?,
+            Self::InBincode => f.write_str(IN_BINCODE)?,
         }
         f.write_str("; to accept that a change can be misread, declare `by_position`")
     }
@@ -97,5 +115,8 @@ const BEHIND_VALIDATOR: &str = "an earlier element of its tuple rejects every sa
     struct or a variant with named fields instead of the tuple";
 const NEEDS_NAMES: &str = "it needs a self-describing format, as `serde_json::Value`, `flatten` \
     and tagged enums do; use a codec such as MessagePack, or serialize the part as a string";
+const IN_BINCODE: &str = "a `Result`, `Option` or `Vec` is sent in bincode to a peer that lacks \
+    the first codec of a part, but this type has no complete layout, because it cannot be traced or \
+    the build has `panic = \"abort\"`; register each part's first codec on the peer";
 const NO_HASH: &str = "a stored Postcard type needs a schema hash; add `schema = 1` to its \
     registration, and raise the number whenever the type changes";

@@ -23,7 +23,7 @@ use super::cache::{self, Ignored, InvalidLayout};
 use super::conversion::{Conversion, Part, Treatment};
 use super::descriptor::{BINCODE, Descriptor, has_names};
 use super::words::{Written, parse};
-use crate::codec::layout::{Matching, OpaqueParts, Policy, Rules, Traced, UnknownFields};
+use crate::codec::layout::{Layout, Matching, OpaqueParts, Policy, Rules, Traced, UnknownFields};
 use crate::codec::shape::Shape;
 use crate::codec::{CodecFault, CodecRegistry, DecodeError, FRAMED, MADE};
 
@@ -158,8 +158,16 @@ impl<'a> LocalTypes<'a> {
             let is_described_part = value.codec == BINCODE
                 && value.manifest != *manifest
                 && written.is_some_and(|it| it.layout_hash.is_some());
-            let in_other_codec = || is_described_part.then(|| self.find_as_part(manifest))?;
-            let local = self.find(BINCODE, manifest).or_else(in_other_codec)?;
+            let own = self.find(BINCODE, manifest);
+            let local =
+                own.or_else(|| is_described_part.then(|| self.find_as_part(manifest))?)?;
+            if own.is_none() && local.gap().is_some() {
+                if !written.is_some_and(|it| is_incomplete(it, &local)) {
+                    let treatment = Treatment::Refused(INCOMPLETE_PART);
+                    return Some(Part { local, treatment, mismatch: None });
+                }
+                local.traced()?;
+            }
             let mut planner =
                 PartPlanner::new(self.registry, written.unwrap_or_default(), local, usage);
             planner.builds.may_keep = is_current && *manifest == value.manifest;
@@ -199,7 +207,8 @@ impl<'a> LocalTypes<'a> {
         let is_read = |traced: &Traced| {
             traced.hash() == hash || written.layout_text.is_some_and(|it| traced.reads_in_place(it))
         };
-        if local.compared_layout().is_none_or(is_read) {
+        // The writer's layout is complete, so a type with a gap has changed.
+        if local.layout_to_write().is_ok_and(|traced| traced.is_none_or(is_read)) {
             return Ok(());
         }
         Err(local.error(CodecFault::Decode(OTHER_POSITIONS.to_owned())).into())
@@ -215,7 +224,9 @@ impl<'a> LocalTypes<'a> {
     fn find_as_part(&self, manifest: &str) -> Option<Descriptor> {
         let registered = self.registry.iter().map(|entry| *entry.descriptor());
         let types = self.own_types().chain(registered);
-        types.filter(|local| local.manifest == manifest).find_map(|local| local.as_bincode_part())
+        let part =
+            types.filter(|it| it.manifest == manifest).find_map(|local| local.as_bincode_part());
+        part.filter(|part| !part.is_by_position())
     }
 
     fn own_types(&self) -> impl Iterator<Item = Descriptor> {
@@ -334,6 +345,13 @@ impl<'a> PartPlanner<'a> {
     }
 }
 
+/// Returns whether a writer's layout has a gap too, which only `by_position` and the released
+/// version allow.
+fn is_incomplete(written: Written<'_>, local: &Descriptor) -> bool {
+    written.layout_hash == local.traced().map(Traced::hash)
+        || written.layout_text.and_then(Layout::parse).is_some_and(|it| it.is_incomplete())
+}
+
 fn writer_layout<'a>(
     written: Written<'a>,
     local: &Descriptor,
@@ -361,6 +379,8 @@ const NO_LAYOUT: &str = "the value was stored without a layout, which `evolve` n
     = \"…\"` with the format that `verify` or `codec::stored_format` gives for the unchanged type";
 const OTHER_POSITIONS: &str = "the writer's type has other fields or variants, or has them in \
     another order; give the changed type a new version, or add an alias if only a name has changed";
+const INCOMPLETE_PART: &str = "the part was written in bincode, but this build's type has changed \
+    and has no complete layout; give the changed type a new version";
 const NO_TEXT: &str = "the writer has another layout, whose text is missing; add `earlier = \"…\"` \
     with the format that `codec::stored_format` gives in the writer's build";
 const INVALID_EARLIER: &str = "`earlier` contains no valid layout; paste the whole format that \

@@ -18,8 +18,8 @@
 //! values. A store keeps a record or a shared value that its own type cannot decode, and reports
 //! the field, because another program may have a type that reads the value.
 //!
-//! A composite is checked part by part, in the version that is written. Codecs other than bincode
-//! are not checked.
+//! A composite is checked part by part, in the version that is written. A Postcard value is checked
+//! as if it were written in bincode, and other codecs are not checked.
 
 #[cfg(test)]
 mod tests;

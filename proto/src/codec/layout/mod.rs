@@ -121,6 +121,11 @@ impl Layout {
         Some(Self { nodes: vec![Node::Scalar(scalar)] })
     }
 
+    /// Returns whether the layout has a part that the tracer has not reached.
+    pub(super) fn is_incomplete(&self) -> bool {
+        self.has_opaque_part(ROOT)
+    }
+
     /// Returns whether a value of a node can contain a part that the tracer has not reached.
     fn has_opaque_part(&self, id: NodeId) -> bool {
         let mut seen = BTreeSet::new();

@@ -4,7 +4,9 @@
 //! the sample, and must write the same bytes again without a disagreement.
 //!
 //! serde does not tell a writer when `skip_serializing_if` omits an element of a tuple. Each sample
-//! is therefore repeated with each such element empty.
+//! is therefore repeated with each such element empty. The condition can also hold for other
+//! values, but the plain writer can tell only that a pair has lost an element. A type with a longer
+//! tuple struct or tuple variant therefore fails its samples.
 //!
 //! Stored values always use the checked writer, and a link decides once for each type. If all
 //! samples come back unchanged, the link uses the plain writer, and checks only a value that omits
@@ -55,7 +57,7 @@ impl Traced {
         let mut written = Vec::new();
         let mut walker = Walker::new(&mut written, Some(&self.layout));
         let outcome = catch_panic(|| Ok((self.traceable.reread)(sample, &mut walker))).ok()?;
-        let agrees = walker.disagreement.is_none();
+        let agrees = walker.disagreement.is_none() && !walker.has_long_tuple;
         agrees.then(|| outcome.is_ok() && written == sample)
     }
 }

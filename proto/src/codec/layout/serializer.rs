@@ -23,6 +23,8 @@ pub(super) struct Walker<'a> {
     wants_digest: bool,
     /// The first of the gravest disagreements so far.
     pub(super) disagreement: Option<Disagreement<'a>>,
+    /// Whether a tuple struct or a tuple variant has had more than two elements.
+    pub(super) has_long_tuple: bool,
 }
 
 /// A place at which a value is written differently from how its type reads it.
@@ -56,7 +58,7 @@ pub(super) type Digest = u64;
 impl<'a> Walker<'a> {
     pub(super) fn new(out: &'a mut Vec<u8>, layout: Option<&'a Layout>) -> Self {
         let writer = Writer::new(out, MAX_BYTES);
-        Self { writer, layout, wants_digest: false, disagreement: None }
+        Self { writer, layout, wants_digest: false, disagreement: None, has_long_tuple: false }
     }
 
     /// The digest leaves out the scalars that `layout` describes.
@@ -401,6 +403,7 @@ impl<'w, 'a> Serializer for Place<'w, 'a> {
         _: &'static str,
         length: usize,
     ) -> Result<Parts<'w, 'a>, WriteError> {
+        self.walker.has_long_tuple |= length > 2;
         self.serialize_tuple(length)
     }
 
@@ -439,7 +442,7 @@ impl<'w, 'a> Serializer for Place<'w, 'a> {
         length: usize,
     ) -> Result<Parts<'w, 'a>, WriteError> {
         let variant = self.select(name, index, variant)?;
-        Ok(Parts { variant, ..self.serialize_tuple(length)? })
+        Ok(Parts { variant, ..self.serialize_tuple_struct(name, length)? })
     }
 
     fn serialize_struct_variant(
