@@ -116,7 +116,7 @@ const BEHIND_VALIDATOR: &str = "an earlier element of its tuple rejects every sa
 const NEEDS_NAMES: &str = "it needs a self-describing format, as `serde_json::Value`, `flatten` \
     and tagged enums do; use a codec such as MessagePack, or serialize the part as a string";
 const IN_BINCODE: &str = "a `Result`, `Option` or `Vec` is sent in bincode to a peer that lacks \
-    the first codec of a part, but this type has no complete layout, because it cannot be traced or \
-    the build has `panic = \"abort\"`; register each part's first codec on the peer";
+    the first codec of a part, but this type has no complete layout, because it cannot be traced \
+    or the build has `panic = \"abort\"`; register each part's first codec on the peer";
 const NO_HASH: &str = "a stored Postcard type needs a schema hash; add `schema = 1` to its \
     registration, and raise the number whenever the type changes";
