@@ -1,7 +1,7 @@
 //! Watches that involve an entity. The entity service holds these watches, and delivers their
 //! notices.
 //!
-//! Like the watch of an actor (`outgoing.rs`), such a watch lasts until the watcher takes the
+//! Like the watch of an actor (`outgoing`), such a watch lasts until the watcher takes the
 //! notice from its queue, and a repeated `watch` call renews the watch.
 
 use std::fmt;

@@ -24,9 +24,12 @@ pub(super) mod entity;
 mod held;
 mod incoming;
 mod mailbox;
+mod monitor;
 mod notice;
 mod outgoing;
 mod pdu;
+mod peers;
+mod reporter;
 mod service;
 mod targets;
 

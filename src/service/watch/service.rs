@@ -1,7 +1,5 @@
-//! Death watch service: owns a node's tables of outgoing and incoming watches, and sends the
-//! resulting messages.
-//!
-//! From the first watch on, a background task monitors links and cluster membership.
+//! Death watch service: owns a node's outgoing watches, and passes requests and events to the
+//! [`Reporter`] of its incoming watches.
 
 use std::future::Future;
 use std::mem;
@@ -11,40 +9,32 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
-use tokio::time::{MissedTickBehavior, interval};
 
-use super::incoming::{IncomingWatches, RemoteWatcher};
 use super::mailbox::PduMailbox;
+use super::monitor::{Monitor, TICK_INTERVAL};
 use super::notice::{Notice, Position, Recipient, TERMINATED_WIRE_NAME};
-use super::outgoing::{OutgoingWatches, PeerView, SERVICE_PATH, Step, WatchKey, Watcher};
+use super::outgoing::{OutgoingWatches, SERVICE_PATH, Step, WatchKey, Watcher};
 use super::pdu::WatchPdu;
+use super::peers::{is_downed, peer_view};
+use super::reporter::{Reporter, log_send_error};
 use super::{Cause, Terminated, WatchError};
 use crate::address::{Address, UniqueAddress};
-use crate::association::AssociationState;
-use crate::deterministic::HashMap;
-use crate::event::NodeEvent;
-use crate::membership::{ClusterEvent, Member, MemberStatus, Phase};
 use crate::node::clock::now;
-use crate::node::cluster::{Cluster, ClusterUpdate, ClusterUpdates};
+use crate::node::cluster::Cluster;
 use crate::node::core::Core;
 use crate::node::mailbox::directory::RegistrationState;
 use crate::node::mailbox::route::{Acceptor, acceptor};
 use crate::node::mailbox::services::Turnover;
-use crate::node::{Context, EventStream, Observed, RemoteRef, TellError};
+use crate::node::{Context, RemoteRef, TellError};
 use crate::path::ActorPath;
-use crate::service::pause::PauseDetector;
 
 /// The death watch service of a node.
 #[derive(Debug)]
 pub(super) struct WatchService {
-    core: Weak<Core>,
+    pub(super) core: Weak<Core>,
     cluster: Cluster,
     tables: Mutex<Tables>,
-    /// The actors that are releasing their paths, and whose watchers are not yet notified.
-    ///
-    /// The lock is held from the decision to send `Ended` until the message is queued. Each new
-    /// registration takes the lock, so its actor cannot overtake the message. Lock before `tables`.
-    stopping: Mutex<HashMap<Box<str>, Stopping>>,
+    reporter: Arc<Reporter>,
     /// Whether the monitor task is running. The task starts with the first watch.
     is_started: AtomicBool,
 }
@@ -52,20 +42,9 @@ pub(super) struct WatchService {
 #[derive(Debug, Default)]
 struct Tables {
     outgoing: OutgoingWatches,
-    incoming: IncomingWatches,
     /// Whether the node has stopped. No terminations are reported after that point.
     is_stopped: bool,
 }
-
-/// An actor that has handled its last message.
-#[derive(Debug, Clone, Copy)]
-struct Stopping {
-    registration: u64,
-    has_panicked: bool,
-}
-
-/// A guard owned by the monitor task, which fails all awaited watches when the node stops.
-struct MonitorGuard(Arc<WatchService>);
 
 /// A guard that cancels a watch when dropped.
 pub(super) struct WatchGuard {
@@ -79,7 +58,7 @@ pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Accep
         core: Arc::downgrade(core),
         cluster: cluster.clone(),
         tables: Mutex::default(),
-        stopping: Mutex::default(),
+        reporter: Arc::new(Reporter::new(cluster.clone())),
         is_started: AtomicBool::new(false),
     });
     core.slots.insert(Arc::clone(&watches));
@@ -215,7 +194,7 @@ impl WatchService {
             let number = opened.ok_or(WatchError::TooMany { limit })?;
             // Read the peer's state after inserting the watch, so that the monitor task handles any
             // later change.
-            let peer = self.peer_view(core, node);
+            let peer = peer_view(&self.cluster, core, node);
             tables.outgoing.reconcile_one(now(), number, &peer, &mut steps);
             number
         };
@@ -253,7 +232,12 @@ impl WatchService {
             let outgoing = &mut self.tables.lock().outgoing;
             let changed = change(outgoing, &mut steps);
             if let Some((number, node)) = changed.zip(changed.and_then(|it| outgoing.node_of(it))) {
-                outgoing.reconcile_one(now(), number, &self.peer_view(&core, &node), &mut steps);
+                outgoing.reconcile_one(
+                    now(),
+                    number,
+                    &peer_view(&self.cluster, &core, &node),
+                    &mut steps,
+                );
             }
         }
         self.execute_at(&core, steps, position);
@@ -274,22 +258,9 @@ impl WatchService {
         match pdu {
             WatchPdu::Watch { number, path, registration } => {
                 self.ensure_started(&core);
-                let _stopping = self.stopping.lock();
-                match self.add_incoming(&core, from, number, &path, registration) {
-                    Ok(registration) => {
-                        let service =
-                            SERVICE_PATH.parse().and_then(|path: ActorPath| path.at(node));
-                        let pdu = WatchPdu::Watching { number, registration };
-                        if let Ok(path) = service {
-                            self.reply(&core, path, pdu);
-                        }
-                    }
-                    Err(cause) => {
-                        self.reply(&core, from.clone(), WatchPdu::Ended { number, cause });
-                    }
-                }
+                self.reporter.handle_watch(&core, from, number, &path, registration);
             }
-            WatchPdu::Unwatch { number } => drop(self.tables.lock().incoming.remove(node, number)),
+            WatchPdu::Unwatch { number } => self.reporter.handle_unwatch(node, number),
             WatchPdu::Watching { number, registration } => {
                 self.update(position, |outgoing, steps| {
                     outgoing.confirm(node, number, registration, steps)
@@ -302,60 +273,6 @@ impl WatchService {
         }
     }
 
-    /// Registers an incoming watch on the actor at `path`.
-    ///
-    /// Returns the actor's registration number, or the cause to report immediately if the watch
-    /// cannot be registered.
-    fn add_incoming(
-        &self,
-        core: &Core,
-        from: &ActorPath,
-        number: u64,
-        path: &str,
-        expected: Option<u64>,
-    ) -> Result<u64, Cause> {
-        let node = from.address().ok_or(Cause::Unknown)?;
-        // Lock before the lookup, so that the termination of a registration found here is handled
-        // after the watch is added.
-        let mut tables = self.tables.lock();
-        let current =
-            core.directory.live_registration(path).filter(|current| may_watch(core, current, node));
-        let registered = match (current, expected) {
-            (Some(current), None) => current,
-            (Some(current), Some(expected)) if current.number == expected => current,
-            (_, Some(_)) => return Err(termination_cause(core, false)),
-            (None, None) => return Err(Cause::Unknown),
-        };
-        let registration = registered.number;
-        let path = from.clone();
-        let activation = self.peer_view(core, node).link.unwrap_or_default();
-        let polled = |acceptor: &dyn Acceptor| acceptor.needs_polling().then_some(());
-        let needs_polling = core.directory.find_in_acceptors(&registered, polled).is_some();
-        let watcher = RemoteWatcher { registered, path, activation, needs_polling };
-        if tables.incoming.add(node, number, watcher, core.settings.outbox.max_watches) {
-            Ok(registration)
-        } else {
-            Err(Cause::Unwatchable)
-        }
-    }
-
-    /// Notifies all watchers that a registration has ended, and cancels the watches held by the
-    /// terminated actor.
-    fn registration_ended(self: &Arc<Self>, registered: &RegistrationState, has_panicked: bool) {
-        let Some(core) = self.core.upgrade() else { return };
-        let registration = registered.number;
-        {
-            let mut stopping = self.stopping.lock();
-            if stopping.get(registered.local()).is_some_and(|it| it.registration == registration) {
-                stopping.remove(registered.local());
-            }
-            self.notify_watchers(&core, Stopping { registration, has_panicked });
-        }
-        let mut steps = Vec::new();
-        self.tables.lock().outgoing.close_all_for(registration, &mut steps);
-        self.execute(&core, steps);
-    }
-
     /// Ends the watches on an actor before its successor can send a message.
     fn handle_turnover(self: &Arc<Self>, turnover: Turnover<'_>) {
         if !self.is_started.load(Ordering::Acquire) {
@@ -364,11 +281,7 @@ impl WatchService {
         let Some(core) = self.core.upgrade() else { return };
         match turnover {
             Turnover::Stopping { registered, has_panicked } => {
-                let actor = Stopping { registration: registered.number, has_panicked };
-                let mut stopping = self.stopping.lock();
-                if let Some(other) = stopping.insert(registered.local().into(), actor) {
-                    self.notify_watchers(&core, other);
-                }
+                self.reporter.actor_stopping(&core, registered, has_panicked);
             }
             Turnover::Disowned { parent, child, incarnation } => {
                 for incarnation in [Some(incarnation), None] {
@@ -379,12 +292,7 @@ impl WatchService {
                     }
                 }
             }
-            Turnover::Registered(path) => {
-                let mut stopping = self.stopping.lock();
-                if let Some(predecessor) = stopping.remove(path) {
-                    self.notify_watchers(&core, predecessor);
-                }
-            }
+            Turnover::Registered(path) => self.reporter.path_registered(&core, path),
             Turnover::Rejoining(peer) => {
                 let mut steps = Vec::new();
                 self.tables.lock().outgoing.handle_rejoining(peer, &mut steps);
@@ -398,19 +306,57 @@ impl WatchService {
         }
     }
 
-    /// Sends `Ended` to the watchers of a local actor. The caller must have locked `stopping`.
-    fn notify_watchers(self: &Arc<Self>, core: &Arc<Core>, actor: Stopping) {
-        let watchers = self.tables.lock().incoming.remove_registration(actor.registration);
-        let cause = termination_cause(core, actor.has_panicked);
-        for (number, RemoteWatcher { registered, path, .. }) in watchers {
-            let may_watch = |node| cause == Cause::NodeLeft || may_watch(core, &registered, node);
-            // A watcher that has lost access to the actor gets the same answer as for a new watch.
-            let is_allowed = path.address().is_some_and(may_watch);
-            let cause = if is_allowed { cause } else { Cause::Unknown };
-            // Send to the watcher's own path, so that the notification follows the actor's earlier
-            // messages.
-            self.reply(core, path, WatchPdu::Ended { number, cause });
+    /// Notifies all watchers that a registration has ended, and cancels the watches held by the
+    /// terminated actor.
+    fn registration_ended(self: &Arc<Self>, registered: &RegistrationState, has_panicked: bool) {
+        let Some(core) = self.core.upgrade() else { return };
+        self.reporter.registration_ended(&core, registered, has_panicked);
+        let mut steps = Vec::new();
+        self.tables.lock().outgoing.close_all_for(registered.number, &mut steps);
+        self.execute(&core, steps);
+    }
+
+    /// Updates all incoming and outgoing watches that involve `node`, according to the current
+    /// state of that node.
+    pub(super) fn reconcile(self: &Arc<Self>, core: &Arc<Core>, node: &Address) {
+        self.reporter.reconcile(core, node);
+        let mut steps = Vec::new();
+        {
+            let mut tables = self.tables.lock();
+            let mut peer = peer_view(&self.cluster, core, node);
+            // `open` omits this check, so a new watch on a downed node ends at the next tick. A
+            // watcher that watches again after each notice therefore does not spin.
+            peer.is_downed = node != core.address() && is_downed(&self.cluster, &peer);
+            tables.outgoing.reconcile(now(), &peer, &mut steps);
         }
+        self.execute(core, steps);
+    }
+
+    /// Updates all watches.
+    pub(super) fn reconcile_all(self: &Arc<Self>, core: &Arc<Core>) {
+        let watched = self.tables.lock().outgoing.nodes();
+        for node in watched.iter().chain(&self.reporter.nodes()) {
+            self.reconcile(core, node);
+        }
+        for registered in self.reporter.closed_mailboxes(core) {
+            self.registration_ended(&registered, false);
+        }
+    }
+
+    pub(super) fn mark_gone(&self, node: &UniqueAddress, cause: Cause) {
+        self.tables.lock().outgoing.mark_gone(node, cause);
+    }
+
+    pub(super) fn reset_timeouts(&self) {
+        self.tables.lock().outgoing.reset_timeouts();
+    }
+
+    /// Fails all awaited watches, because the node has stopped.
+    pub(super) fn stop(&self) {
+        let stopped = Tables { outgoing: OutgoingWatches::default(), is_stopped: true };
+        // Drop the watches outside the lock, because dropping them wakes the waiting tasks.
+        let tables = mem::replace(&mut *self.tables.lock(), stopped);
+        drop(tables);
     }
 
     /// Starts the monitor task, unless the task is already running.
@@ -418,154 +364,9 @@ impl WatchService {
         if !self.is_started.swap(true, Ordering::AcqRel) {
             let events = core.observers.events();
             let updates = self.cluster.subscribe();
-            let guard = MonitorGuard(Arc::clone(self));
-            core.tasks.spawn(async move { guard.0.monitor(events, updates).await });
+            let monitor = Monitor(Arc::clone(self));
+            core.tasks.spawn(async move { monitor.run(events, updates).await });
         }
-    }
-
-    /// Monitors links and cluster membership until the node stops.
-    async fn monitor(self: &Arc<Self>, mut events: EventStream, mut updates: ClusterUpdates) {
-        let mut tick = interval(TICK_INTERVAL);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut has_cluster = true;
-        let mut pauses = PauseDetector::start();
-        loop {
-            // The select is biased because node events report the loss of a node before cluster
-            // updates do.
-            let changed = tokio::select! { biased;
-                event = events.next() => match event {
-                    Some(Observed::Item(event)) => self.handle_node_event(event),
-                    Some(_) => Changed::All,
-                    None => return,
-                },
-                update = updates.next(), if has_cluster => match update {
-                    Some(update) => self.handle_cluster_update(update),
-                    None => {
-                        has_cluster = false;
-                        Changed::Nothing
-                    }
-                },
-                _ = tick.tick() => Changed::All,
-            };
-            if pauses.check(PAUSE_TOLERANCE).is_some() {
-                self.tables.lock().outgoing.reset_timeouts();
-            }
-            let Some(core) = self.core.upgrade() else { return };
-            match changed {
-                Changed::Nothing => {}
-                Changed::Node(node) => self.reconcile(&core, &node),
-                Changed::All => {
-                    let nodes = {
-                        let tables = self.tables.lock();
-                        [tables.outgoing.nodes(), tables.incoming.nodes()].concat()
-                    };
-                    for node in &nodes {
-                        self.reconcile(&core, node);
-                    }
-                    self.poll_closed_mailboxes(&core);
-                }
-            }
-        }
-    }
-
-    /// Polls for watched custom mailboxes whose receiver was dropped, which no event reports.
-    fn poll_closed_mailboxes(self: &Arc<Self>, core: &Core) {
-        let watched = self.tables.lock().incoming.polled_registrations();
-        let is_closed = |watched: &Arc<RegistrationState>| {
-            let current = core.directory.registered(watched.local());
-            let is_registered = current.is_some_and(|current| current.number == watched.number);
-            is_registered && core.directory.live_registration(watched.local()).is_none()
-        };
-        for registered in watched.into_iter().filter(is_closed) {
-            self.registration_ended(&registered, false);
-        }
-    }
-
-    fn handle_node_event(&self, event: NodeEvent) -> Changed {
-        match event {
-            NodeEvent::AssociationUp { peer } | NodeEvent::RegistryDiffers { peer, .. } => {
-                Changed::Node(peer.address().clone())
-            }
-            NodeEvent::AssociationDown { peer, .. } => Changed::Node(peer),
-            NodeEvent::NewIncarnation { previous, .. } => {
-                self.tables.lock().outgoing.mark_gone(&previous, Cause::NodeRestarted);
-                Changed::Node(previous.address().clone())
-            }
-            NodeEvent::Quarantined { peer } => {
-                self.tables.lock().outgoing.mark_gone(&peer, Cause::NodeDowned);
-                Changed::Node(peer.address().clone())
-            }
-            _ => Changed::Nothing,
-        }
-    }
-
-    fn handle_cluster_update(&self, update: ClusterUpdate) -> Changed {
-        let (member, previous) = match update {
-            ClusterUpdate::Event(ClusterEvent::Downed(member)) => (member, MemberStatus::Down),
-            ClusterUpdate::Event(ClusterEvent::Removed { member, previous }) => (member, previous),
-            _ => return Changed::Nothing,
-        };
-        let has_left = matches!(previous, MemberStatus::Leaving | MemberStatus::Exiting);
-        let cause = if has_left { Cause::NodeLeft } else { Cause::NodeDowned };
-        self.tables.lock().outgoing.mark_gone(member.node(), cause);
-        Changed::Node(member.node().address().clone())
-    }
-
-    /// Updates all incoming and outgoing watches that involve `node`, according to the current
-    /// state of that node.
-    fn reconcile(self: &Arc<Self>, core: &Arc<Core>, node: &Address) {
-        let mut steps = Vec::new();
-        // If this node is the one leaving the cluster, the watchers learn of the departure through
-        // their own membership.
-        let is_member = self.cluster.phase() == Phase::Member;
-        let revoked = {
-            let mut tables = self.tables.lock();
-            let mut peer = self.peer_view(core, node);
-            // `open` omits this check, so a new watch on a downed node ends at the next tick. A
-            // watcher that watches again after each notice therefore does not spin.
-            peer.is_downed = node != core.address() && self.is_downed(&peer);
-            tables.incoming.remove_stale(node, peer.link);
-            tables.outgoing.reconcile(now(), &peer, &mut steps);
-            tables.incoming.remove_if(node, &|watcher| {
-                is_member && !may_watch(core, &watcher.registered, node)
-            })
-        };
-        // End these watches now. Otherwise a peer that has lost access would learn when the actor
-        // terminates.
-        for (number, RemoteWatcher { path, .. }) in revoked {
-            self.reply(core, path, WatchPdu::Ended { number, cause: Cause::Unknown });
-        }
-        self.execute(core, steps);
-    }
-
-    /// Returns whether the cluster has downed the last known incarnation of a peer.
-    fn is_downed(&self, peer: &PeerView) -> bool {
-        let state = self.cluster.state();
-        let member = match peer.node {
-            Some(uid) => state.member(&UniqueAddress::new(peer.address.clone(), uid)),
-            None => state.members().iter().find(|member| *member.node().address() == peer.address),
-        };
-        member.is_some_and(|member| member.status() == MemberStatus::Down)
-    }
-
-    fn peer_view(&self, core: &Core, node: &Address) -> PeerView {
-        let mut peer = PeerView::disconnected(node.clone());
-        if node == core.address() {
-            peer.link = Some(0);
-            return peer;
-        }
-        core.peers.view(node, |known| {
-            let view = known.view();
-            peer.link = view.link.up_since.map(|_| view.link.activations);
-            peer.node = view.peer.as_ref().map(|node| node.uid());
-            peer.is_quarantined = view.state == AssociationState::Quarantined;
-        });
-        // Membership matters only for nodes without a link, so skip the lookup for other nodes.
-        let has_address = |member: &Member| member.node().address() == node;
-        peer.is_member = peer.link.is_none()
-            && matches!(self.cluster.phase(), Phase::Member | Phase::Exiting)
-            && self.cluster.members().iter().any(has_address);
-        peer
     }
 
     fn execute(self: &Arc<Self>, core: &Arc<Core>, steps: Vec<Step>) {
@@ -619,53 +420,6 @@ impl WatchService {
             }
         }
     }
-
-    /// Sends a reply to a watching node. If the outbox is full, a task waits for capacity, for at
-    /// most `outbox.max_watches` replies per node.
-    fn reply(self: &Arc<Self>, core: &Arc<Core>, to: ActorPath, pdu: WatchPdu) {
-        let Ok((path, peer)) = core.locate(to) else { return };
-        let to = RemoteRef::new(Arc::clone(core), peer, path);
-        match to.tell_as(Some(SERVICE_PATH), &pdu) {
-            Err(TellError::Full) => {}
-            result => return log_send_error(&to, result),
-        }
-        let Some(node) = to.path().address().cloned() else { return };
-        if !self.tables.lock().incoming.begin_pending_reply(&node, core.settings.outbox.max_watches)
-        {
-            return tracing::debug!(
-                %node,
-                "dropped a watch reply because the peer is not reading its replies"
-            );
-        }
-        let watches = Arc::clone(self);
-        core.tasks.spawn(async move {
-            log_send_error(&to, to.send_as(Some(SERVICE_PATH), &pdu).await);
-            watches.tables.lock().incoming.end_pending_reply(&node);
-        });
-    }
-}
-
-/// The set of nodes whose state may have changed.
-enum Changed {
-    Nothing,
-    Node(Address),
-    All,
-}
-
-/// Returns whether a node may watch an actor, which requires permission to send to the actor.
-fn may_watch(core: &Core, registered: &RegistrationState, node: &Address) -> bool {
-    registered.allowed_peers().is_none_or(|peers| core.is_among(peers, node))
-}
-
-/// Returns the cause to report for a local actor that terminates now.
-fn termination_cause(core: &Core, has_panicked: bool) -> Cause {
-    if has_panicked {
-        Cause::Panicked
-    } else if core.directory.is_closing() || core.tasks.closing.is_cancelled() {
-        Cause::NodeLeft
-    } else {
-        Cause::Stopped
-    }
 }
 
 /// Sends a message on behalf of the path `from`. If the queue is full, a task waits for capacity.
@@ -679,24 +433,6 @@ fn tell(core: &Arc<Core>, to: ActorPath, from: &str, message: WatchPdu) {
                 .spawn(async move { log_send_error(&to, to.send_as(Some(&from), &message).await) });
         }
         result => log_send_error(&to, result),
-    }
-}
-
-fn log_send_error(to: &RemoteRef, result: Result<(), TellError>) {
-    if let Err(error) = result {
-        tracing::debug!(%to, %error, "failed to send a death watch message");
-    }
-}
-
-impl Drop for MonitorGuard {
-    fn drop(&mut self) {
-        let outgoing = {
-            let mut tables = self.0.tables.lock();
-            tables.is_stopped = true;
-            mem::take(&mut tables.outgoing)
-        };
-        // Drop the watches outside the lock, because dropping them wakes the waiting tasks.
-        drop(outgoing);
     }
 }
 
@@ -718,8 +454,3 @@ impl Drop for WatchGuard {
         self.watches.close(self.number);
     }
 }
-
-/// The period of the tick that times out unreachable nodes and finds closed mailboxes.
-const TICK_INTERVAL: Duration = Duration::from_secs(1);
-/// A longer gap between two iterations of the task is a process pause.
-const PAUSE_TOLERANCE: Duration = Duration::from_secs(3);

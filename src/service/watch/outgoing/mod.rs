@@ -6,11 +6,16 @@
 //! number, and only the answer to that request can end the watch. A notice is therefore never about
 //! an actor that was replaced before the latest call, whichever routes the messages have taken.
 
+#[cfg(test)]
+mod tests;
+mod watch;
+
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use tokio::sync::{mpsc, oneshot};
 
+use self::watch::{Action, OutgoingWatch};
 use super::pdu::WatchPdu;
 use super::{Cause, Terminated};
 use crate::address::{Address, Uid, UniqueAddress};
@@ -39,42 +44,6 @@ pub(super) struct WatchKey {
     pub(super) path: ActorPath,
     /// The registration number, if only that incarnation is watched.
     pub(super) incarnation: Option<u64>,
-}
-
-/// An outgoing watch.
-#[derive(Debug)]
-struct OutgoingWatch {
-    target: WatchKey,
-    watcher: Watcher,
-    /// The number of the latest request.
-    request: u64,
-    /// Present from a renewal until its confirmation.
-    renewal: Option<Renewal>,
-    /// Whether the watcher has called `watch` since the latest request was sent.
-    is_outdated: bool,
-    /// The cause in the notice that is on its way to the watcher.
-    ended: Option<Cause>,
-    /// How long the watched node may be unreachable, if the node is not in this node's cluster.
-    timeout: Duration,
-    /// The registration number of the watched actor, if the watcher or its node has named it.
-    registration: Option<u64>,
-    /// The incarnation to which the watch was sent.
-    node: Option<Uid>,
-    /// The activation of the association on which the watch was sent.
-    sent_on: Option<u64>,
-    /// The time since which the watched node has been unreachable. A new link resets this time only
-    /// by confirming the watch, so a flapping link does not extend the timeout.
-    unreachable_since: Option<Instant>,
-}
-
-/// The state of a watch before its renewal, which explains why the renewal may find no actor.
-#[derive(Debug, Clone, Copy)]
-struct Renewal {
-    /// The replaced request, while its answer may still arrive.
-    request: Option<u64>,
-    cause: Option<Cause>,
-    /// The number of notices that were dropped since an actor was last found.
-    dropped: u8,
 }
 
 /// The recipient of a termination notice.
@@ -118,14 +87,6 @@ pub(super) enum Step {
     Dial(Address),
     /// Notify the watcher of the watch with this number.
     Notify(u64, Watcher, Terminated),
-}
-
-/// The next action that a watch requires.
-enum Action {
-    Nothing,
-    Send,
-    Dial,
-    End(Cause),
 }
 
 impl OutgoingWatches {
@@ -387,84 +348,6 @@ impl OutgoingWatches {
     }
 }
 
-impl OutgoingWatch {
-    fn terminated(&self, cause: Cause) -> Terminated {
-        let is_about_actor = matches!(cause, Cause::Stopped | Cause::Panicked);
-        // A renewal that has found no actor reports the end of the previous actor.
-        let earlier = self.renewal.filter(|_| !is_about_actor).and_then(|renewal| renewal.cause);
-        let cause = earlier.unwrap_or(cause);
-        let incarnation = self.target.incarnation.or(self.registration);
-        Terminated { path: self.target.path.clone(), key: None, cause, incarnation }
-    }
-
-    /// Returns the numbers of the requests whose answers matter.
-    fn requests(&self) -> impl Iterator<Item = u64> + use<> {
-        let replaced = self.renewal.and_then(|renewal| renewal.request);
-        replaced.into_iter().chain([self.request])
-    }
-
-    /// Returns the message that cancels the latest request, if the watched node may still have it.
-    fn cancel_request(&self) -> Option<Step> {
-        let is_active = self.sent_on.is_some() && self.ended.is_none();
-        let node = self.target.path.address().filter(|_| is_active)?;
-        Some(Step::tell(node, self.watcher.path(), WatchPdu::Unwatch { number: self.request }))
-    }
-
-    /// Starts over with a new request. The timeout for an unreachable node keeps running.
-    fn restart(&mut self, request: u64) {
-        let earlier = self.renewal;
-        let ended = self.ended.take();
-        self.renewal = Some(Renewal {
-            request: ended.is_none().then_some(self.request),
-            cause: ended.or(earlier.and_then(|it| it.cause)),
-            dropped: earlier.map_or(0, |it| it.dropped) + u8::from(ended.is_some()),
-        });
-        self.request = request;
-        self.registration = None;
-        self.is_outdated = false;
-        self.sent_on = None;
-        self.node = None;
-    }
-
-    fn next_action(
-        &mut self,
-        now: Instant,
-        peer: &PeerView,
-        gone: &HashMap<UniqueAddress, Cause>,
-    ) -> Action {
-        let cause_for = |uid| gone.get(&UniqueAddress::new(peer.address.clone(), uid)).copied();
-        if let Some((watched_uid, _)) =
-            self.node.zip(peer.node).filter(|(watched_uid, current_uid)| watched_uid != current_uid)
-        {
-            return Action::End(cause_for(watched_uid).unwrap_or(Cause::NodeRestarted));
-        }
-        // The link to a frozen node stays up until its heartbeats time out.
-        if peer.is_downed {
-            return Action::End(Cause::NodeDowned);
-        }
-        if peer.link.is_some() {
-            return if self.sent_on == peer.link { Action::Nothing } else { Action::Send };
-        }
-        if let Some(cause) = self.node.and_then(cause_for) {
-            return Action::End(cause);
-        }
-        if peer.is_quarantined {
-            return Action::End(Cause::NodeDowned);
-        }
-        let since = *self.unreachable_since.get_or_insert(now);
-        let is_timed_out = now.saturating_duration_since(since) >= self.timeout;
-        if is_timed_out && !peer.is_member { Action::End(Cause::Unreachable) } else { Action::Dial }
-    }
-
-    fn mark_sent(&mut self, peer: &PeerView) -> Step {
-        (self.sent_on, self.node) = (peer.link, peer.node);
-        let path = self.target.path.local().to_owned();
-        let registration = self.registration;
-        let pdu = WatchPdu::Watch { number: self.request, path, registration };
-        Step::tell(&peer.address, self.watcher.path(), pdu)
-    }
-}
-
 impl PeerView {
     /// Returns the view of a node that has no link and no known state.
     pub(super) fn disconnected(address: Address) -> Self {
@@ -516,158 +399,3 @@ pub(super) const MAX_DROPPED_NOTICES: u8 = 8;
 
 /// The path of this service on each node.
 pub(super) const SERVICE_PATH: &str = "/system/watch";
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const TIMEOUT: Duration = Duration::from_secs(10);
-
-    /// A test fixture: a table with one watch on a remote actor, and a virtual clock.
-    struct Fixture {
-        outgoing: OutgoingWatches,
-        peer: PeerView,
-        now: Instant,
-    }
-
-    impl Fixture {
-        fn new() -> Self {
-            let target: ActorPath = "mem://Test@there:1/user/a".parse().unwrap();
-            let address = target.address().unwrap().clone();
-            let target = WatchKey { path: target, incarnation: None };
-            let mut outgoing = OutgoingWatches::default();
-            let watcher = Watcher::Actor { path: "/user/w".to_owned(), registration: 5 };
-            assert_eq!(outgoing.open(target.clone(), watcher, TIMEOUT, 1), Some(1));
-            let another = Watcher::Actor { path: "/user/w".to_owned(), registration: 5 };
-            assert_eq!(outgoing.open(target, another, TIMEOUT, 1), None);
-            Self { outgoing, peer: PeerView::disconnected(address), now: Instant::now() }
-        }
-
-        /// Advances the clock, and returns the resulting steps as strings.
-        fn advance(&mut self, seconds: u64) -> Vec<String> {
-            self.now += Duration::from_secs(seconds);
-            let mut steps = Vec::new();
-            self.outgoing.reconcile(self.now, &self.peer, &mut steps);
-            steps.iter().map(describe).collect()
-        }
-
-        fn link_up(&mut self, link: u64, uid: u64) -> Vec<String> {
-            (self.peer.link, self.peer.node) = (Some(link), Some(Uid::new(uid)));
-            self.advance(0)
-        }
-
-        fn link_down(&mut self) -> Vec<String> {
-            self.peer.link = None;
-            self.advance(0)
-        }
-    }
-
-    fn describe(step: &Step) -> String {
-        match step {
-            Step::Tell { pdu: WatchPdu::Watch { registration, .. }, .. } => {
-                format!("watch {registration:?}")
-            }
-            Step::Tell { pdu, .. } => format!("{pdu:?}"),
-            Step::Dial(_) => "dial".to_owned(),
-            Step::Notify(_, _, Terminated { cause, .. }) => format!("{cause:?}"),
-        }
-    }
-
-    #[test]
-    fn watch_is_resent_on_each_link_with_known_registration() {
-        let mut fixture = Fixture::new();
-        assert_eq!(fixture.advance(0), ["dial"]);
-        assert_eq!(fixture.link_up(1, 7), ["watch None"]);
-        assert!(fixture.advance(100).is_empty());
-        let address = fixture.peer.address.clone();
-        fixture.outgoing.confirm(&address, 1, 33, &mut Vec::new());
-        assert_eq!(fixture.link_down(), ["dial"]);
-        assert_eq!(fixture.link_up(2, 7), ["watch Some(33)"]);
-        let mut steps = Vec::new();
-        let elsewhere = "mem://Test@else:1".parse().unwrap();
-        fixture.outgoing.handle_ended(&elsewhere, 1, Cause::Stopped, &mut steps);
-        assert!(steps.is_empty(), "a report from another node must be ignored");
-        fixture.outgoing.handle_ended(&address, 1, Cause::Stopped, &mut steps);
-        fixture.outgoing.handle_ended(&address, 1, Cause::Stopped, &mut steps);
-        assert_eq!(steps.iter().map(describe).collect::<Vec<_>>(), ["Stopped"]);
-        assert!(fixture.outgoing.accept(1, &mut steps));
-        assert!(fixture.outgoing.open.is_empty() && fixture.outgoing.by_node.is_empty());
-        assert!(fixture.outgoing.by_actor.is_empty());
-    }
-
-    #[test]
-    fn watch_on_unreachable_node_ends_by_timeout_or_member_removal() {
-        let mut fixture = Fixture::new();
-        fixture.link_up(1, 7);
-        assert_eq!(fixture.link_down(), ["dial"]);
-        assert_eq!(fixture.advance(9), ["dial"]);
-        assert_eq!(fixture.advance(1), ["Unreachable"]);
-
-        let mut fixture = Fixture::new();
-        fixture.advance(0);
-        for link in 1..=3 {
-            fixture.advance(3);
-            assert_eq!(fixture.link_up(link, 7), ["watch None"]);
-            fixture.link_down();
-        }
-        assert_eq!(
-            fixture.advance(1),
-            ["Unreachable"],
-            "a link that never confirms the watch must not reset the timeout"
-        );
-
-        let mut fixture = Fixture::new();
-        fixture.link_up(1, 7);
-        fixture.link_down();
-        fixture.outgoing.reset_timeouts();
-        assert_eq!(fixture.advance(10), ["dial"]);
-        fixture.link_up(2, 7);
-        fixture.outgoing.confirm(&fixture.peer.address, 1, 33, &mut Vec::new());
-        fixture.advance(10);
-        assert_eq!(fixture.link_down(), ["dial"]);
-        assert_eq!(fixture.advance(10), ["Unreachable"]);
-
-        let mut fixture = Fixture::new();
-        fixture.link_up(1, 7);
-        fixture.peer.is_member = true;
-        fixture.link_down();
-        assert_eq!(fixture.advance(1_000), ["dial"]);
-        let node = UniqueAddress::new(fixture.peer.address.clone(), Uid::new(7));
-        fixture.outgoing.mark_gone(&node, Cause::NodeLeft);
-        fixture.outgoing.mark_gone(&node, Cause::NodeDowned);
-        assert_eq!(fixture.advance(0), ["NodeLeft"], "the first recorded cause must win");
-    }
-
-    #[test]
-    fn watch_on_removed_node_ends_only_after_link_closes() {
-        let mut fixture = Fixture::new();
-        fixture.link_up(1, 7);
-        let node = UniqueAddress::new(fixture.peer.address.clone(), Uid::new(7));
-        fixture.outgoing.mark_gone(&node, Cause::NodeDowned);
-        assert!(fixture.advance(1).is_empty());
-        assert_eq!(fixture.link_down(), ["NodeDowned"]);
-    }
-
-    #[test]
-    fn restart_or_quarantine_ends_watch() {
-        let mut fixture = Fixture::new();
-        fixture.link_up(1, 7);
-        assert_eq!(fixture.link_up(2, 8), ["NodeRestarted"]);
-
-        let mut fixture = Fixture::new();
-        fixture.peer.is_quarantined = true;
-        assert_eq!(fixture.advance(0), ["NodeDowned"]);
-    }
-
-    #[test]
-    fn terminated_watcher_cancels_its_watches() {
-        let mut fixture = Fixture::new();
-        fixture.link_up(1, 7);
-        let mut steps = Vec::new();
-        fixture.outgoing.close_all_for(4, &mut steps);
-        assert!(steps.is_empty());
-        fixture.outgoing.close_all_for(5, &mut steps);
-        assert_eq!(steps.iter().map(describe).collect::<Vec<_>>(), ["Unwatch { number: 1 }"]);
-        assert!(fixture.outgoing.open.is_empty() && fixture.outgoing.by_actor.is_empty());
-    }
-}
