@@ -52,7 +52,7 @@ async fn check_first_use(node: &Node, hosts: &[Node], inboxes: &mut [mpsc::Recei
     workers.publish(&PUBLISHED).unwrap();
     workers.tell_all(&BROADCAST).unwrap();
     let is_buffered = node.group("nobody").tell_any(&0_u32).is_ok();
-    sleep(WAIT).await;
+    sleep(WAIT / 2).await;
 
     let mut any = 0;
     for (host, inbox) in hosts.iter().zip(inboxes) {
@@ -76,25 +76,29 @@ async fn check_first_use(node: &Node, hosts: &[Node], inboxes: &mut [mpsc::Recei
 async fn first_use_at_any_time_reaches_all_members() {
     let mut rng = fastrand::Rng::with_seed(1);
     let mut late_and_unaware = 0;
-    for round in 0..18 {
-        // The delays range from none to twice `give_up_after`.
-        let delay = Duration::from_millis(rng.u64(1 << round..2 << round) / 4);
-        let is_client = round % 3 == 1;
+    // Each delay is drawn from a range in milliseconds. The last range exceeds `give_up_after`.
+    let ranges = [0..20, 20..1_000, 1_100..3_000, 3_000..10_000, 31_000..40_000];
+    let members = ranges.map(|range| (range, false));
+    for (range, is_client) in members.into_iter().chain([(0..2, true), (1_100..3_000, true)]) {
+        let delay = Duration::from_millis(rng.u64(range));
         let network = InProcessNetwork::new();
         let hosts = [member(&network, 1).await, member(&network, 2).await];
         Members::of(&hosts).all_up(2).await;
         let mut inboxes = hosts.each_ref().map(join_inbox);
-        sleep(3 * WAIT).await;
+        // Recent writes are resent to new members, until a change finds that they are old.
+        sleep(WAIT + WAIT / 10).await;
+        let third = member(&network, 3).await;
+        Members::of(hosts.iter().chain([&third])).all_up(3).await;
 
-        // These members know no groups either, and must not be taken for a source.
-        let _idle = [member(&network, 3).await, member(&network, 4).await];
+        // This member knows no groups either, and must not be taken for a source.
+        let _idle = member(&network, 4).await;
         let node = if is_client {
             builder(&network).client().start().await.unwrap()
         } else {
             member(&network, 5).await
         };
         sleep(delay).await;
-        late_and_unaware += u32::from(delay > WAIT / 2 && node.groups().is_empty());
+        late_and_unaware += u32::from(delay > WAIT / 10 && node.groups().is_empty());
         check_first_use(&node, &hosts, &mut inboxes).await;
     }
     assert!(late_and_unaware > 0, "an idle member must not fetch the groups");
