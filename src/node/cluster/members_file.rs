@@ -111,9 +111,15 @@ impl Cluster {
 
     /// Returns whether a store has been added to the members file, but is not yet on the disk.
     pub(crate) fn is_recording(&self, file: &KindFile) -> bool {
-        let recorded = self.shared.recorded_kind_files.read();
+        let recorded = self.shared.recorded_kind_files.borrow();
         recorded.as_ref().is_some_and(|recorded| !recorded.contains_key(file))
             && self.shared.kind_files.borrow().contains_key(file)
+    }
+
+    /// Waits until [`Self::is_recording`] is false.
+    pub(crate) async fn when_recorded(&self, file: &KindFile) {
+        let mut writes = self.shared.recorded_kind_files.subscribe();
+        while self.is_recording(file) && writes.changed().await.is_ok() {}
     }
 
     /// Adds a store to the members file.
@@ -391,8 +397,9 @@ pub(super) async fn keep_current<F: Future<Output = io::Result<()>>>(
     let mut view = cluster.view();
     let mut recorder = Recorder::new(&cluster);
     let failover = Arc::clone(cluster.failover());
-    let recorded_kind_files = Arc::clone(&cluster.shared.recorded_kind_files);
-    *recorded_kind_files.write() = Some(recorder.kind_files.borrow().clone());
+    let recorded_kind_files = cluster.shared.recorded_kind_files.clone();
+    let initial_kind_files = recorder.kind_files.borrow().clone();
+    recorded_kind_files.send_replace(Some(initial_kind_files));
     drop(cluster);
     let report = |problem: &str, cause: &str| {
         let message = format!(
@@ -431,7 +438,7 @@ pub(super) async fn keep_current<F: Future<Output = io::Result<()>>>(
         }
         has_failed = false;
         failover.set_recorded(voters);
-        *recorded_kind_files.write() = Some(kind_files);
+        recorded_kind_files.send_replace(Some(kind_files));
         core.diagnostics().clear(Code::NodeMembersFileFailed, core.address());
     }
 }

@@ -154,7 +154,7 @@ struct HandleShared {
     /// The file stores that the members file lists.
     kind_files: watch::Sender<KindFiles>,
     /// The part of `kind_files` that has been written, or `None` without a members file.
-    recorded_kind_files: Arc<RwLock<Option<KindFiles>>>,
+    recorded_kind_files: watch::Sender<Option<KindFiles>>,
     /// The description of the seed source, if its last lookup returned no seeds.
     empty_source: watch::Sender<Option<String>>,
     /// The profile that this node advertises.
@@ -334,7 +334,7 @@ impl Cluster {
             may_join_others: AtomicBool::new(false),
             is_standalone: AtomicBool::new(false),
             kind_files: watch::Sender::default(),
-            recorded_kind_files: Arc::default(),
+            recorded_kind_files: watch::Sender::default(),
             empty_source: watch::Sender::default(),
             profile: profile.into(),
             formation_rule: machine.formation_rule(),

@@ -57,13 +57,14 @@ async fn first_commit_names_the_member_that_it_waits_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn first_commit_of_a_single_node_does_not_wait() {
+async fn first_commit_of_a_single_node_waits_only_for_its_members_file() {
     let network = cluster(1, 0).await;
     let node = network.node(0).unwrap();
     super::settle(&[host(&node, &SimulatedDatabase::new().connect().store()).unwrap()], &[16])
         .await;
     network.delay_members_file(0, WAIT).unwrap();
-    assert_eq!(add(&node, "ada", 500, MOMENT).await, Some(500));
+    assert_eq!(add(&node, "ada", 500, WAIT / 2).await, None);
+    assert_eq!(add(&node, "ada", 0, WAIT / 2 + MOMENT).await, Some(500));
 }
 
 #[tokio::test(start_paused = true)]

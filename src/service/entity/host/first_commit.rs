@@ -11,6 +11,8 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use tokio::time::timeout;
+
 use super::kind::Kind;
 use super::store_claims::{entry_with_data, key_of};
 use crate::address::UniqueAddress;
@@ -18,6 +20,7 @@ use crate::backoff::Backoff;
 use crate::diagnostic::{Code, Diagnostic, Subject};
 use crate::membership::explain::list;
 use crate::node::clock::now;
+use crate::node::cluster::members_file::KindFile;
 use crate::node::core::Core;
 use crate::service::entity::storage::persistence::{FirstCommit, PersistError};
 use crate::service::state::Members;
@@ -79,10 +82,15 @@ impl Wait {
         Ok(())
     }
 
-    /// Sends the claim to all members, and returns those that have not acknowledged it in time.
+    /// Returns the members that have not recorded the claim in time, starting with this node.
     async fn ask_members(&self, wait: Duration) -> Result<Vec<UniqueAddress>, PersistError> {
         let states = &self.kind.router.states;
+        let file = KindFile { kind: self.kind.name.to_string(), store: self.store.id() };
+        let is_recorded = timeout(wait, states.cluster.when_recorded(&file)).await.is_ok();
         let state = states.cluster.state();
+        if !is_recorded {
+            return Ok(vec![state.own().clone()]);
+        }
         if state.members().iter().all(|member| member.node() == state.own()) {
             return Ok(Vec::new());
         }
