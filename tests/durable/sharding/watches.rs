@@ -191,6 +191,28 @@ async fn entity_keeps_its_watches_after_handoff() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn entity_with_a_queued_notice_is_notified_once_after_handoff() {
+    let (network, _hosts) = start(3).await;
+    let nodes = network.nodes();
+    let first = host(&nodes[0]);
+    settle(std::slice::from_ref(&first), &[16]).await;
+    let actor = nodes[2].spawn_with("/user/a", (), idle).unwrap();
+    ask(&nodes[2], "ada", WatcherMessage::WatchActor(actor.path().to_string())).await;
+    for _ in 0..3 {
+        nodes[2].entity("g", "ada").tell(&WatcherMessage::Stall).unwrap();
+    }
+    sleep(Duration::from_millis(100)).await;
+    actor.stop();
+    sleep(Duration::from_millis(100)).await;
+    let second = host(&nodes[1]);
+    first.stop(WAIT).await;
+    settle(&[second], &[16]).await;
+    sleep(Duration::from_secs(10)).await;
+    let notices = wait_for_entries(&nodes[2], "ada").await;
+    assert!(matches!(&notices[..], [notice] if notice.starts_with("/user/a: ")), "{notices:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn entity_keeps_the_incarnations_of_its_watches_after_handoff() {
     let (network, _hosts) = start(3).await;
     let nodes = network.nodes();
