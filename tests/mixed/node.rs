@@ -8,6 +8,7 @@
 //!
 //! - Without arguments, the node waits for the command line to make the node join a cluster.
 //! - `--no-admin SEED` joins through `SEED`, and refuses admin queries.
+//! - `--actors [SEED]` starts, asks and watches actors on command.
 //! - `--host URL [SEED]` hosts persistent entities, and takes commands from standard input.
 //! - `--readable-host URL [SEED]` also makes the states readable, and indexes them.
 //! - `--evolving URL [SEED]` hosts an entity whose types differ between the two versions.
@@ -20,6 +21,8 @@
 #![expect(clippy::print_stdout, reason = "the script reads the address")]
 #![allow(unexpected_cfgs, reason = "`builds.py` sets `released`")]
 
+#[path = "node/actors.rs"]
+mod actors;
 #[path = "node/evolving.rs"]
 mod evolving;
 #[path = "node/ledger/mod.rs"]
@@ -42,6 +45,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     match &std::env::args().skip(1).collect::<Vec<_>>()[..] {
         [] => operated::run(&[]).await,
         [mode, seeds @ ..] if mode == "--no-admin" => operated::run(seeds).await,
+        [mode, seeds @ ..] if mode == "--actors" => actors::run(seeds).await,
         [mode, url, seeds @ ..] if mode == "--host" || mode == "--readable-host" => {
             storage::run_host(url, seeds).await
         }

@@ -24,6 +24,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
 
+from actors import ActorsScenario
 from builds import build_new, build_release
 from control_plane import start_control_plane
 from layouts import LayoutsScenario
@@ -317,6 +318,8 @@ def run_scenarios(old: Version, new: Version) -> None:
     for own, other in ((old, new), (new, old)):
         with ExitStack() as cleanup:
             Scenario(own, other, cleanup).run()
+    with ExitStack() as cleanup:
+        ActorsScenario(old, new, cleanup).run()
     with ExitStack() as cleanup:
         MembersFilesScenario(old, new, cleanup).run()
     run_kubernetes_scenarios(old, new)
