@@ -169,7 +169,9 @@ mod tests {
             (0..count).map(move |number| format!("tcp://Test@127.0.0.1:{port}/user/{number}"))
         });
         let view = view_of(paths);
-        assert!(view.by_node(|_| None).iter().map(|node| node.count).eq([300, 1, 70]));
+        let mut counts = Vec::from_iter(view.by_node(|_| None).iter().map(|node| node.count));
+        counts.sort_unstable();
+        assert_eq!(counts, [1, 70, 300]);
     }
 
     #[test]

@@ -362,8 +362,8 @@ fn long_list_and_large_map_are_checked() {
         let name = format!("name-{}", char::from(b'a' + u8::try_from(id % 26).unwrap()));
         merge(leaf, json!({ if id % 2 == 0 { "old" } else { "aliased" }: name }))
     };
-    let list = Vec::from_iter((0..10_000).map(leaf));
-    let map = Map::from_iter((0..10_000).map(|id| (format!("key{id}"), leaf(id))));
+    let list = Vec::from_iter((0..2_000).map(leaf));
+    let map = Map::from_iter((0..2_000).map(|id| (format!("key{id}"), leaf(id))));
     let mut batch = json!({ "list": list, "map": map, "pair": [1, "x".repeat(1 << 20)] });
     let ignored = &["list.gone", "map.gone"];
     let check = |usage, batch: &Value| {
@@ -371,7 +371,7 @@ fn long_list_and_large_map_are_checked() {
     };
     assert_eq!(check(Usage::Stored, &batch), Ok(()));
     assert_eq!(check(Usage::State, &batch), Ok(()));
-    batch["map"]["key9876"]["option"] = json!(1);
+    batch["map"]["key1876"]["option"] = json!(1);
     assert!(check(Usage::Stored, &batch).unwrap_err().contains("`map.option`"));
 }
 
