@@ -29,8 +29,11 @@
 
 mod error;
 mod grammar;
+mod host;
 mod normalize;
+pub(crate) mod scan;
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -43,9 +46,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub use self::error::{AddressError, Excerpt};
 use self::grammar::{
-    MAX_TEXT_BYTES, canonical_host, check_length, check_scheme, check_system, parse_endpoint,
-    split_scheme,
+    MAX_TEXT_BYTES, check_length, check_scheme, check_system, parse_endpoint, split_scheme,
 };
+use self::host::{canonical_host, without_brackets};
 #[doc(hidden)]
 pub use self::normalize::{tidy, with_scheme};
 
@@ -105,7 +108,8 @@ impl FromStr for Endpoint {
         if authority.contains('@') {
             return Err(AddressError::SystemUnexpected(Excerpt::of(text)));
         }
-        parse_endpoint(scheme, authority)
+        let (host, port) = parse_endpoint(scheme, authority)?;
+        Ok(Self(CanonicalText::join(scheme, None, &host, port)))
     }
 }
 
@@ -175,15 +179,24 @@ impl FromStr for Address {
 
     fn from_str(text: &str) -> Result<Self, AddressError> {
         let (scheme, authority) = split_scheme(text)?;
-        let (system, host_port) = authority
-            .split_once('@')
+        let (system, host_port) = scan::split_once(authority, b"@")
             .ok_or_else(|| AddressError::SystemMissing(Excerpt::of(text)))?;
-        if system.contains(':') {
+        let is_valid_system = check_system(system).is_ok();
+        if !is_valid_system && system.contains(':') {
             // The colon indicates a password, which `Excerpt` omits. Pass the whole authority,
             // because the password may continue after the first `@`.
             return Err(AddressError::SystemInvalid(Excerpt::of(authority)));
         }
-        parse_endpoint(scheme, host_port)?.with_system(system)
+        match parse_endpoint(scheme, host_port)? {
+            // Only the host has several spellings, so the whole text is canonical.
+            (Cow::Borrowed(host), port @ 1..) if is_valid_system => {
+                let host_start = text.len() - host_port.len();
+                Ok(Self(CanonicalText::new(text.into(), scheme, host_start, host, port)))
+            }
+            (host, port) => {
+                Endpoint(CanonicalText::join(scheme, None, &host, port)).with_system(system)
+            }
+        }
     }
 }
 
@@ -284,15 +297,20 @@ struct CanonicalText {
 impl CanonicalText {
     /// Joins validated parts. `host` must be canonical, including the brackets of an IPv6 address.
     fn join(scheme: &str, system: Option<&str>, host: &str, port: u16) -> Arc<Self> {
-        let before_host = match system {
-            Some(system) => format!("{scheme}://{system}@"),
-            None => format!("{scheme}://"),
-        };
+        let (system, at) = system.map_or(("", ""), |system| (system, "@"));
+        let text = format!("{scheme}://{system}{at}{host}:{port}");
+        let host_start = scheme.len() + "://".len() + system.len() + at.len();
+        Self::new(text.into(), scheme, host_start, host, port)
+    }
+
+    /// Wraps a canonical text, which must consist of the given parts.
+    #[inline]
+    fn new(text: Box<str>, scheme: &str, host_start: usize, host: &str, port: u16) -> Arc<Self> {
         Arc::new(Self {
-            text: format!("{before_host}{host}:{port}").into(),
+            text,
             scheme_end: scheme.len(),
-            host_start: before_host.len(),
-            host_end: before_host.len() + host.len(),
+            host_start,
+            host_end: host_start + host.len(),
             host_prefix: prefix(without_brackets(host)),
             port,
         })
@@ -317,12 +335,9 @@ impl CanonicalText {
     }
 }
 
-fn without_brackets(host: &str) -> &str {
-    host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host)
-}
-
 // All other fields are derived from the text.
 impl PartialEq for CanonicalText {
+    #[inline]
     fn eq(&self, other: &Self) -> bool {
         self.text == other.text
     }
@@ -370,9 +385,8 @@ impl PartialOrd for CanonicalText {
 /// order, because a host contains no zero byte.
 fn prefix(host: &str) -> u128 {
     let mut bytes = [0; size_of::<u128>()];
-    for (byte, host_byte) in bytes.iter_mut().zip(host.bytes()) {
-        *byte = host_byte;
-    }
+    let length = host.len().min(bytes.len());
+    bytes[..length].copy_from_slice(&host.as_bytes()[..length]);
     u128::from_be_bytes(bytes)
 }
 
@@ -396,6 +410,7 @@ macro_rules! text_conversions {
             }
 
             /// Returns the canonical text.
+            #[inline]
             pub fn as_str(&self) -> &str {
                 &self.0.text
             }

@@ -18,11 +18,13 @@
 //! it appears to.
 
 use std::fmt;
-use std::str::FromStr;
+use std::str::{self, FromStr, Utf8Error};
 use std::sync::Arc;
 
+use serde::ser::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::address::scan::{Alphabet, length_before, split_once};
 use crate::address::{Address, AddressError, Excerpt, deserialize_text};
 
 /// The path of an actor, either with a node address (`tcp://Chat@10.0.0.1:2551/user/echo`) or local
@@ -70,19 +72,22 @@ impl ActorPath {
         }
         let segments = text.strip_prefix('/');
         let segments = segments.ok_or_else(|| PathError::NotRooted(Excerpt::of(text)))?;
-        let count = segments.split('/').count();
-        if count > MAX_SEGMENTS {
-            return Err(PathError::TooManySegments { count });
-        }
-        segments.split('/').try_for_each(|segment| check_segment(segment, text))
+        check_segments(segments, text).map_err(|error| {
+            // An excess of segments takes precedence over an invalid segment.
+            let count = segments.split('/').count();
+            let invalid = error.filter(|_| count <= MAX_SEGMENTS);
+            invalid.unwrap_or(PathError::TooManySegments { count })
+        })
     }
 
     /// Returns the node's address, or `None` for a local path.
+    #[inline]
     pub fn address(&self) -> Option<&Address> {
         self.address.as_ref()
     }
 
     /// Returns the part after the address, such as `/user/echo`.
+    #[inline]
     pub fn local(&self) -> &str {
         &self.local
     }
@@ -121,7 +126,7 @@ impl ActorPath {
     /// Returns a [`PathError`] if `name` is not a valid segment, or if the path would become too
     /// long or too deep.
     pub fn child(&self, name: &str) -> Result<Self, PathError> {
-        check_segment(name, name)?;
+        check_segment(name, SEGMENT.span(name.as_bytes()), name)?;
         Self::join(self.address.clone(), &format!("{}/{name}", self.local))
     }
 
@@ -140,6 +145,51 @@ impl ActorPath {
         Self { address: None, local: self.local.clone() }
     }
 
+    /// Serializes the path as a string, followed by `#` and `number` if there is a number.
+    ///
+    /// # Errors
+    /// Returns the error of `serializer`.
+    #[doc(hidden)]
+    pub fn serialize_numbered<S: Serializer>(
+        &self,
+        number: Option<u64>,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        let mut buffer = [0; MAX_NUMBERED_BYTES];
+        serializer.serialize_str(self.write_to(&mut buffer, number).map_err(S::Error::custom)?)
+    }
+
+    /// Writes the text to the end of `buffer`, because digits are computed from last to first.
+    fn write_to<'a>(
+        &self,
+        buffer: &'a mut [u8; MAX_NUMBERED_BYTES],
+        number: Option<u64>,
+    ) -> Result<&'a str, Utf8Error> {
+        let mut start = buffer.len();
+        let mut prepend = |part: &[u8]| {
+            start -= part.len();
+            buffer[start..][..part.len()].copy_from_slice(part);
+        };
+        if let Some(mut number) = number {
+            loop {
+                prepend(&[b'0' + (number % 10) as u8]);
+                number /= 10;
+                if number == 0 {
+                    break;
+                }
+            }
+            prepend(b"#");
+        }
+        prepend(self.local.as_bytes());
+        prepend(self.address_text().as_bytes());
+        str::from_utf8(&buffer[start..])
+    }
+
+    fn address_text(&self) -> &str {
+        self.address.as_ref().map_or("", Address::as_str)
+    }
+
+    #[inline]
     fn join(address: Option<Address>, local: &str) -> Result<Self, PathError> {
         Self::check_local(local)?;
         check_length(address.as_ref().map_or(0, |address| address.as_str().len()) + local.len())?;
@@ -272,8 +322,8 @@ debug_in_words!(PathError);
 
 impl fmt::Display for ActorPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let address = self.address.as_ref().map_or("", Address::as_str);
-        write!(f, "{address}{}", self.local)
+        f.write_str(self.address_text())?;
+        f.write_str(&self.local)
     }
 }
 
@@ -286,7 +336,7 @@ impl fmt::Debug for ActorPath {
 impl Serialize for ActorPath {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match &self.address {
-            Some(_) => serializer.collect_str(self),
+            Some(_) => self.serialize_numbered(None, serializer),
             None => serializer.serialize_str(&self.local),
         }
     }
@@ -304,8 +354,8 @@ fn address_length(text: &str) -> Result<usize, PathError> {
         return Ok(0);
     }
     let (scheme, rest) =
-        text.split_once("://").ok_or_else(|| PathError::NotRooted(Excerpt::of(text)))?;
-    let authority_len = rest.find('/').unwrap_or(rest.len());
+        split_once(text, b"://").ok_or_else(|| PathError::NotRooted(Excerpt::of(text)))?;
+    let authority_len = length_before(rest.as_bytes(), b'/');
     Ok(scheme.len() + "://".len() + authority_len)
 }
 
@@ -313,39 +363,49 @@ fn check_length(length: usize) -> Result<(), PathError> {
     if length <= MAX_PATH_BYTES { Ok(()) } else { Err(PathError::TooLong { length }) }
 }
 
-/// Validates a segment of `path`. The error quotes `path` if the segment alone would be
-/// uninformative.
-fn check_segment(segment: &str, path: &str) -> Result<(), PathError> {
+/// Validates the segments of `path`, which are separated by slashes. Fails with `None` if there
+/// are too many.
+#[inline]
+fn check_segments(mut segments: &str, path: &str) -> Result<(), Option<PathError>> {
+    for _ in 0..MAX_SEGMENTS {
+        let bytes = segments.as_bytes();
+        let allowed = SEGMENT.span(bytes);
+        let length = allowed + length_before(&bytes[allowed..], b'/');
+        check_segment(&segments[..length], allowed, path)?;
+        let Some(rest) = segments.get(length + 1..) else { return Ok(()) };
+        segments = rest;
+    }
+    Err(None)
+}
+
+/// Validates a segment of `path`, whose first forbidden character, if any, is at offset `allowed`.
+/// The error quotes `path` if the segment alone would be uninformative.
+#[inline]
+fn check_segment(segment: &str, allowed: usize, path: &str) -> Result<(), PathError> {
     let length = segment.len();
     if length > MAX_SEGMENT_BYTES {
         return Err(PathError::SegmentTooLong { length });
     }
-    match segment {
-        "" => Err(PathError::SegmentEmpty(Excerpt::of(path))),
-        "." | ".." => Err(PathError::SegmentDots(Excerpt::of(path))),
-        _ => check_characters(segment),
+    if let Some(found) = segment[allowed..].chars().next() {
+        return Err(PathError::SegmentCharacter { found, segment: Excerpt::of(segment) });
     }
-}
-
-fn check_characters(segment: &str) -> Result<(), PathError> {
-    match segment.chars().find(|&c| !is_segment_character(c)) {
-        None => Ok(()),
-        Some(found) => Err(PathError::SegmentCharacter { found, segment: Excerpt::of(segment) }),
+    match segment.as_bytes() {
+        b"" => Err(PathError::SegmentEmpty(Excerpt::of(path))),
+        b"." | b".." => Err(PathError::SegmentDots(Excerpt::of(path))),
+        _ => Ok(()),
     }
-}
-
-fn is_segment_character(c: char) -> bool {
-    c.is_ascii_alphanumeric() || SEGMENT_PUNCTUATION.contains(c)
 }
 
 /// The maximum length of a path in bytes, including the address.
 const MAX_PATH_BYTES: usize = 512;
+/// The maximum length of a path with `#` and a `u64`, in bytes.
+const MAX_NUMBERED_BYTES: usize = MAX_PATH_BYTES + "#18446744073709551615".len();
 /// The maximum number of segments in a path.
 const MAX_SEGMENTS: usize = 32;
 /// The maximum length of a segment, in bytes.
 const MAX_SEGMENT_BYTES: usize = 128;
-/// The characters allowed in a segment in addition to ASCII letters and digits.
-const SEGMENT_PUNCTUATION: &str = "-_.*$+:@&=,!~'";
+/// The characters allowed in a segment.
+static SEGMENT: Alphabet = Alphabet::alphanumeric_and("-_.*$+:@&=,!~'");
 
 #[cfg(test)]
 mod tests {

@@ -137,7 +137,7 @@ impl<P: 'static> RemoteMessage for TypedPath<P> {
 
 impl<P> Serialize for TypedPath<P> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
+        self.id.path.serialize_numbered(Some(self.id.incarnation), serializer)
     }
 }
 

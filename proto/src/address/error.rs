@@ -73,6 +73,7 @@ impl Excerpt {
     /// Creates an excerpt from as many whole characters of `text` as fit, stopping before any
     /// password or URL query.
     #[doc(hidden)]
+    #[cold]
     pub fn of(text: &str) -> Self {
         let max_len = Self::before_secrets(text).len().min(MAX_EXCERPT_BYTES);
         let len = (0..=max_len).rev().find(|&end| text.is_char_boundary(end)).unwrap_or(0);

@@ -68,9 +68,8 @@ impl Core {
         self: &Arc<Self>,
         path: ActorPath,
     ) -> Result<(ActorPath, Arc<Peer>), ResolveError> {
-        let address = path.address().unwrap_or(self.address()).clone();
-        let peer = self.peer(&address)?;
-        let qualified = if path.is_local() { path.at(&address)? } else { path };
+        let peer = self.peer(path.address().unwrap_or(self.address()))?;
+        let qualified = if path.is_local() { path.at(self.address())? } else { path };
         Ok((qualified, peer))
     }
 
