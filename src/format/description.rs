@@ -53,6 +53,12 @@ impl<'a> Described<'a> {
         plan.as_ref().map(Option::as_ref).map_err(Clone::clone)
     }
 
+    /// Returns `false` once the messages are known to need no conversion.
+    #[inline]
+    pub(crate) fn may_need_conversion(self) -> bool {
+        !matches!(self.description.plan.get(), Some(Ok(None)))
+    }
+
     /// Returns a payload in this node's layouts, or unchanged if the node lacks its type.
     pub(crate) fn to_local<'b>(
         self,

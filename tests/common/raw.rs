@@ -100,6 +100,8 @@ pub(crate) enum Control {
     Credit { grants: Vec<Grant> },
     /// Reports how much each credit account had received when the link started.
     Standing { accounts: Vec<((u64, u64), Grant)>, is_last: bool },
+    /// Names the targets that may not use the credit of a shared account.
+    Stalled { account: u16, paths: Vec<String> },
 }
 
 /// Mirrors the marker that follows each part of a `Codecs` list.

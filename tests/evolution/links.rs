@@ -305,11 +305,19 @@ async fn older_version_is_sent_with_its_own_evolve() {
 
 #[tokio::test(start_paused = true)]
 async fn messages_are_converted_after_a_reconnection_and_with_a_full_dictionary() {
-    let (network, nodes) = start(&[old::TABLE, moved::TABLE]).await;
+    // Only manifests can fill the dictionary, because paths leave its end free.
+    let filler = |number| format!("bincode:links.v1.Filler{number}");
+    let network = Network::builder(2).seeds([0]).each(move |index, builder| {
+        let registry = CodecRegistry::from_tables(&[[old::TABLE, moved::TABLE][index]]).unwrap();
+        let fillers = (0..DICTIONARY_ENTRIES).map(|number| (filler(number), None));
+        builder.registry(registry.with_names(fillers).unwrap())
+    });
+    let network = network.start().await.unwrap();
+    let nodes = network.nodes();
     let mut orders = collect::<moved::Order>(&nodes[1], "/user/orders");
     let resolve = |path: &str| nodes[0].resolve(nodes[1].path(path).unwrap()).unwrap();
     for number in 0..DICTIONARY_ENTRIES {
-        drop(resolve(&format!("/user/other-{number}")).ask::<_, ()>(&(), WAIT).await);
+        drop(resolve("/user/other").ask_encoded(&filler(number), &[], WAIT).await);
     }
     for _ in 0..2 {
         resolve("/user/orders").tell(&OLD).unwrap();

@@ -148,7 +148,7 @@ pub enum ControlPdu {
     /// Grants flow control credit for some of the sender's targets.
     Credit {
         /// At most 128 grants. Each grant is a cumulative total, not an increment, so duplicate or
-        /// late grants are harmless.
+        /// late grants are harmless. An empty list announces that the sender obeys `Stalled`.
         grants: Vec<Grant>,
     },
     /// Reports the per-target receive counts after a reconnection, that is, for every activation
@@ -161,6 +161,9 @@ pub enum ControlPdu {
         /// Whether this is the last `Standing` PDU on this link.
         is_last: bool,
     },
+    /// Names the targets that may not use the credit of a shared account. Sent only to a peer that
+    /// has announced support with an empty `Credit`.
+    Stalled(Stalled),
 }
 
 /// The continuation marker of a part of the list of accepted names.
@@ -225,6 +228,15 @@ pub struct Standing {
     pub received: Amount,
     /// The current grant, as in `Credit`.
     pub grant: Grant,
+}
+
+/// The targets of a shared account to which the peer must hold its tells.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stalled {
+    /// The account number, as in [`Grant`].
+    pub account: u16,
+    /// At most [`MAX_STALLED`] paths, which replace the account's previous list.
+    pub paths: Vec<String>,
 }
 
 /// The reason why a handshake was refused.
@@ -519,6 +531,8 @@ impl Amount {
 pub const VERSION: u8 = 1;
 /// The maximum number of accounts in a `Credit` or `Standing` PDU. 128 entries take at most 5 KiB.
 pub const MAX_ACCOUNTS_TOLD: usize = 128;
+/// The maximum number of stalled targets per account. So many paths of any length fit into a PDU.
+pub const MAX_STALLED: usize = 15;
 /// The maximum size of a `Hello` or control PDU in bytes.
 pub const MAX_PDU: usize = 8 * 1024;
 
@@ -610,6 +624,8 @@ mod tests {
         let standing = Standing { received: amount(4, 5), grant };
         let standing = ControlPdu::Standing { accounts: vec![standing], is_last: true };
         assert_golden(&standing, &[11, 1, 4, 5, 251, 0x01, 0x04, 251, 0x2c, 0x01, 7, 1]);
+        let stalled = ControlPdu::Stalled(Stalled { account: 1025, paths: vec!["/a".to_owned()] });
+        assert_golden(&stalled, &[12, 251, 0x01, 0x04, 1, 2, b'/', b'a']);
     }
 
     #[test]

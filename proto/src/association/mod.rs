@@ -308,7 +308,8 @@ impl Association {
             | ControlPdu::Refused { .. }
             | ControlPdu::Codecs { .. }
             | ControlPdu::Credit { .. }
-            | ControlPdu::Standing { .. } => {}
+            | ControlPdu::Standing { .. }
+            | ControlPdu::Stalled(_) => {}
         }
     }
 

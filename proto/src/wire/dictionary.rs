@@ -143,6 +143,16 @@ impl Definitions {
         self.find(text).or_else(|| self.define(text))
     }
 
+    /// Like [`intern`](Self::intern), but leaves the end of the table to manifests, of which a
+    /// program has few. A path that has found no room never gets an id.
+    #[doc(hidden)]
+    #[inline]
+    pub fn intern_path(&mut self, path: &str) -> Option<TextId> {
+        let has_room = self.texts.len() + MANIFEST_ENTRIES < usize::from(DICTIONARY_ENTRIES)
+            && self.bytes + path.len() + MANIFEST_BYTES <= DICTIONARY_BYTES;
+        if has_room { self.intern(path) } else { self.find(path) }
+    }
+
     /// Assigns another id to `text`, which neither `intern` nor `find` returns. Returns `None` in
     /// the same cases as `intern`.
     #[doc(hidden)]
@@ -301,6 +311,11 @@ fn checked_len(len: usize) -> Result<(), FrameError> {
 fn utf8<'a>(text: &'a [u8], field: &'static str) -> Result<&'a str, FrameError> {
     str::from_utf8(text).map_err(|_| FrameError::NotUtf8 { what: field })
 }
+
+/// The number of a sender's last ids that no path gets.
+const MANIFEST_ENTRIES: usize = 64;
+/// The last bytes of a sender's dictionary, which no path gets.
+const MANIFEST_BYTES: usize = 4 * 1024;
 
 #[cfg(test)]
 mod tests {

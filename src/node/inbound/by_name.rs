@@ -1,24 +1,22 @@
 //! Uncached tell delivery: delivers a tell by its target and wire name, to a custom sink or through
 //! a single-use route.
 //!
-//! Tells whose target and manifest arrive as dictionary ids use the link's cached routes instead
-//! (`routes.rs`).
+//! Most tells use the link's cached routes instead (`routes.rs`).
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use crate::event::Reason;
 use crate::format::Described;
-use crate::node::core::{Core, CustomSink};
+use crate::node::core::Core;
 use crate::node::inbound::credit::CreditTracker;
 use crate::node::inbound::link_peer::LinkPeer;
-use crate::node::inbound::to_sink::deliver_to_sink;
+use crate::node::inbound::sink_types::SinkType;
+use crate::node::inbound::to_sink::deliver_with_sink;
+use crate::node::inbound::unbatched::LinkState;
 use crate::node::mailbox::Envelope;
-use crate::node::mailbox::access::Peers;
 use crate::node::mailbox::directory::RegistrationState;
 use crate::node::mailbox::rejected::{Rejected, RejectedTell};
 use crate::node::mailbox::route::{Leftover, charge};
-use crate::node::mailbox::services::SYSTEM;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::observers::Counters;
 use crate::node::outbox::send_window::AccountId;
@@ -44,7 +42,7 @@ pub(super) struct TellByName<'a> {
 
 /// The result of a delivery by name.
 pub(super) struct Delivered {
-    /// The target's registration, if the tell has reached one.
+    /// The target's registration, if the tell has reached one without a cached route.
     pub(super) registered: Option<Arc<RegistrationState>>,
     pub(super) outcome: Result<(), Rejected>,
 }
@@ -59,17 +57,11 @@ pub(super) fn deliver_by_name(
     if ActorPath::check_local(tell.target).is_err() {
         return Delivered::rejected(Reason::Malformed, envelope);
     }
-    if core.replaces_directory() && core.directory.is_closed_to(&from.peer) {
-        return Delivered::rejected(Reason::NodeStopped, envelope);
+    if core.sink.is_none() {
+        return delivery.deliver_once(tell, described, charges, envelope);
     }
-    match delivery.sink() {
-        // The peer counts this tell as lost, so a wrapper must neither handle nor refuse it.
-        Some(_) if from.peer.was_sent_final_count.load(Ordering::Acquire) => {
-            Delivered::rejected(Reason::NodeStopped, envelope)
-        }
-        Some(sink) => deliver_to_sink(&*sink.sink, delivery, charges, envelope),
-        None => delivery.deliver_once(tell, described, charges, envelope),
-    }
+    let sink_type = SinkType::new(core, &from.peer, core.registry.find(tell.wire_name));
+    deliver_with_sink(delivery, sink_type, &mut LinkState { charges, route: None }, envelope)
 }
 
 impl Delivered {
@@ -106,38 +98,12 @@ impl TellByName<'_> {
             outcome = match charge(leftover, self.tell.payload.len() as u64) {
                 Leftover::Rejected(rejected) => Err(rejected),
                 Leftover::Backlogged(pending) => {
-                    charges.push_to_backlog(self.core, self.account, &registered, pending)
+                    let path = self.tell.target;
+                    charges.push_to_backlog(self.core, self.account, path, &registered, pending)
                 }
             };
         });
         Counters::add(&self.core.observers.counters.delivered, accepted);
         Delivered { registered: Some(registered), outcome }
-    }
-
-    /// Returns the custom sink that receives this tell, if any.
-    fn sink(&self) -> Option<&CustomSink> {
-        self.core.sink.as_ref().filter(|sink| {
-            let is_hidden = sink.wraps_directory && self.is_internal();
-            !is_hidden && !self.is_for_service()
-        })
-    }
-
-    /// Returns whether the tell is for a system path, or is a notice such as `Terminated`, which
-    /// the directory accepts only from this node.
-    fn is_internal(&self) -> bool {
-        let services = self.core.directory.services();
-        let codec = self.core.registry.find(self.tell.wire_name);
-        self.tell.target.starts_with(SYSTEM)
-            || codec.and_then(|codec| services.allowed_senders(codec)) == Some(&Peers::Nobody)
-    }
-
-    /// Returns whether the tell is for one of the node's services rather than for the user's sink.
-    fn is_for_service(&self) -> bool {
-        let TellByName { core, from, tell, .. } = self;
-        let codec = core.registry.find(tell.wire_name);
-        let directory = &core.directory;
-        let observers = &core.observers;
-        let route = |codec| directory.service_route(tell.target, codec, observers, &from.peer);
-        codec.and_then(route).is_some()
     }
 }

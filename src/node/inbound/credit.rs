@@ -50,7 +50,8 @@ impl CreditTracker {
         *unsettled = unsettled.plus(tells);
     }
 
-    /// Puts a message into the backlog of its registration.
+    /// Puts a message into the backlog of its registration. `path` is the target as the peer has
+    /// named it, which a sink may have changed.
     ///
     /// Rejects the message if the peer has exceeded its credit, the node has [no
     /// capacity](Core::may_hold_more), or the registration has ended.
@@ -58,12 +59,13 @@ impl CreditTracker {
         &mut self,
         core: &Arc<Core>,
         id: AccountId,
+        path: &str,
         registered: &Arc<RegistrationState>,
         pending: Box<dyn PendingMessage>,
     ) -> Result<(), Rejected> {
         let bytes = pending.bytes();
         let ticket = (self.has_credit && core.may_hold_more(&self.peer))
-            .then(|| self.peer.recv_window().enter_backlog(id, bytes))
+            .then(|| self.peer.recv_window().enter_backlog(id, path, bytes))
             .flatten();
         let (Some(backlog), Some(ticket)) = (registered.backlog(), ticket) else {
             return Err(pending.reject(Reason::MailboxFull));

@@ -21,8 +21,7 @@ use crate::node::inbound::routes::RouteKey;
 use crate::node::inbound::tells::Tells;
 use crate::node::mailbox::Envelope;
 use crate::node::mailbox::deferred::EncodedFrame;
-use crate::node::outbox::send_window::AccountId;
-use crate::wire::{FrameKind, RawFrame, TellHeader, TextRef};
+use crate::wire::{FrameKind, RawFrame, TellHeader};
 
 impl Dispatcher {
     /// Dispatches a frame that was reassembled from chunks.
@@ -115,24 +114,16 @@ impl Tells {
         header: &TellHeader<'_>,
         size: usize,
     ) -> Result<Option<RouteKey>, FrameFault> {
-        let (TextRef::Id(target), TextRef::Id(manifest)) = (header.target, header.manifest) else {
-            return Ok(None);
-        };
         if self.core.sink.is_some() {
             return Ok(None);
         }
-        let key = RouteKey { target, manifest };
         self.deliver(from);
+        let Some(key) = self.key(from, header)? else { return Ok(None) };
         if !self.routes.contains(key) && self.resolve_route(from, key)?.is_err() {
             return Ok(None);
         }
-        let has_backlog = self
-            .routes
-            .registered(target.index())
-            .is_some_and(|registered| registered.backlog().is_some());
-        let account = AccountId::of(header.target);
-        let is_allowed = has_backlog
-            && self.routes.can_defer(key)
+        let account = self.routes.account(key);
+        let is_allowed = self.routes.can_defer(key)
             && self.core.may_hold_more(&from.peer)
             && from.peer.recv_window().may_defer(account, size as u64);
         Ok(is_allowed.then_some(key))
@@ -140,16 +131,17 @@ impl Tells {
 
     /// Puts a tell into the backlog, and schedules its decoding on another thread.
     fn defer(&mut self, from: &LinkPeer, key: RouteKey, encoded: EncodedFrame, envelope: Envelope) {
-        let account = AccountId::of(TextRef::Id(key.target));
+        let account = self.routes.account(key);
         let size = encoded.payload().len();
         let Some((registered, pending, decoding)) = self.routes.defer(key, encoded, envelope)
         else {
             return;
         };
         self.charges.charge(account, Amount::one(size as u64));
-        match self.charges.push_to_backlog(&self.core, account, &registered, pending) {
+        let path = registered.local();
+        match self.charges.push_to_backlog(&self.core, account, path, &registered, pending) {
             Ok(()) => self.core.tasks.decode(decoding),
-            Err(rejected) => self.report(from, [from.rejected_tell(key, rejected)]),
+            Err(rejected) => self.report(from, [self.rejected_tell(from, key, rejected)]),
         }
         self.charges.settle(|_| Some(&registered));
     }

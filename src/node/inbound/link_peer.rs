@@ -13,10 +13,8 @@ use crate::format::{Described, Description};
 use crate::frame::{FrameFault, deadline, reply_formats, reply_limit, trace};
 use crate::node::core::Core;
 use crate::node::inbound::descriptions::Descriptions;
-use crate::node::inbound::routes::RouteKey;
 use crate::node::lineage::OWN_PREFIX;
 use crate::node::mailbox::Envelope;
-use crate::node::mailbox::rejected::{Rejected, RejectedTell};
 use crate::node::mailbox::route::{AuthorizedRoute, ConvertingRoute, Route};
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::peer::reply_to::{Deadline, ReplyTo};
@@ -176,12 +174,6 @@ impl LinkPeer {
             self.senders.insert(id, Arc::clone(path));
         }
         Ok(Sender { path, is_own })
-    }
-
-    /// Adds the target and the wire name to a rejected message that arrived with dictionary ids.
-    pub(super) fn rejected_tell(&self, key: RouteKey, rejected: Rejected) -> RejectedTell {
-        let text = |id| self.dictionary.get(id).unwrap_or_default().to_owned();
-        RejectedTell { target: text(key.target), wire_name: text(key.manifest), rejected }
     }
 }
 

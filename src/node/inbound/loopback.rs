@@ -19,6 +19,7 @@ pub(crate) async fn run(core: Arc<Core>) {
         tokio::select! { biased;
             () = core.tasks.cancel.cancelled() => break,
             () = peer.outbox.demand() => {}
+            () = dispatcher.tidy_while_idle() => {}
         }
         peer.grant_local_credit();
         // Check for cancellation, so that an actor that keeps telling itself cannot prevent the

@@ -14,8 +14,10 @@ mod link_peer;
 pub(crate) mod loopback;
 pub(crate) mod reassembly;
 mod routes;
+mod sink_types;
 mod tells;
 mod to_sink;
+mod unbatched;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -34,7 +36,7 @@ use crate::association::control::{ControlPdu, Rest};
 use crate::association::handshake::PROOF_NONCE;
 use crate::codec::is_outdated_list;
 use crate::event::{Reason, RegistryDifference};
-use crate::frame::{ClusterFrame, FrameFault};
+use crate::frame::{ClusterFrame, Describe, FrameFault};
 use crate::membership::pdu::says_no_member;
 use crate::node::ask::{Answer, EncodedReply};
 use crate::node::clock::now;
@@ -162,7 +164,7 @@ impl Dispatcher {
         let is_tapped = false;
         #[cfg(not(feature = "admin"))]
         let _ = peer;
-        let may_batch = self.is_active && self.core.sink.is_none() && !is_tapped;
+        let may_batch = self.is_active && !is_tapped;
         while self.counts.replies < MAX_REPLIES_PER_TURN {
             if may_batch {
                 if let Some(tells) = decoder.next_plain_tells(MAX_TELL_RUN, MAX_ENCODED) {
@@ -210,6 +212,16 @@ impl Dispatcher {
         self.finish(gate);
     }
 
+    /// Evicts the unused routes if no frames arrive, and never completes. A link needs no such
+    /// timer, because its pings cause dispatch turns.
+    pub(crate) async fn tidy_while_idle(&mut self) {
+        while self.tells.routes.needs_tidying() {
+            tokio::time::sleep(routes::IDLE_INTERVAL).await;
+            self.tells.routes.tidy();
+        }
+        std::future::pending().await
+    }
+
     /// Returns how many asks were answered since the last call.
     pub(crate) fn take_completed_count(&mut self) -> u64 {
         self.completed.take_count()
@@ -224,7 +236,7 @@ impl Dispatcher {
     fn dispatch_frame(&mut self, raw: RawFrame<'_>) -> Result<Option<Pause>, FrameFault> {
         if raw.kind == FrameKind::TELL && self.is_active && self.core.sink.is_none() {
             if let Some((target, manifest, payload)) = TellHeader::parse_plain(raw.body) {
-                let key = RouteKey { target, manifest };
+                let key = RouteKey::of_ids(target, manifest);
                 self.tells.push(&self.from, key, payload, Envelope::default())?;
                 self.counts.tells += 1;
                 return Ok(None);
@@ -247,7 +259,7 @@ impl Dispatcher {
                     self.from.peer.handle_cancel(ask);
                 }
             }
-            ClusterFrame::Describe(describe) => self.from.descriptions.add(describe)?,
+            ClusterFrame::Describe(describe) => self.handle_describe(describe)?,
             ClusterFrame::Control(pdu) => return self.handle_control(pdu),
             ClusterFrame::Proof(pdu) => return Ok(Some(Pause::Proof(pdu))),
             ClusterFrame::Hello(..) => return Err(FrameFault::OutOfTurn),
@@ -286,6 +298,15 @@ impl Dispatcher {
             _ => self.skip_frame(),
         }
         Ok(None)
+    }
+
+    fn handle_describe(&mut self, describe: Describe<'_>) -> Result<(), FrameFault> {
+        if describe.id.is_none() {
+            // The literal may already have routes, which read its messages without this format.
+            self.tells.deliver(&self.from);
+            self.tells.routes.evict_manifest(crate::format::wire_name(describe.format));
+        }
+        self.from.descriptions.add(describe)
     }
 
     fn skip_frame(&self) {
@@ -328,7 +349,9 @@ impl Dispatcher {
             // messages.
             _ if !self.is_active => {}
             ControlPdu::Received { received } => peer.outbox.acknowledge(received),
+            ControlPdu::Credit { grants } if grants.is_empty() => peer.recv_window().allow_stalls(),
             ControlPdu::Credit { grants } => peer.outbox.grant(&grants),
+            ControlPdu::Stalled(stalled) => peer.outbox.stall(&stalled),
             ControlPdu::Standing { accounts, is_last } => {
                 peer.outbox.reconcile_credit(&accounts, is_last);
             }
@@ -458,6 +481,7 @@ impl Dispatcher {
     fn finish(&mut self, gate: MutexGuard<'_, Gate>) {
         let peer = &self.from.peer;
         self.tells.deliver(&self.from);
+        self.tells.routes.tidy();
         peer.send_refusals();
         let counts = std::mem::take(&mut self.counts);
         let counters = &self.core.observers.counters;

@@ -1,10 +1,17 @@
 //! Per-link route cache: finds a resolved route by a pair of dictionary ids, without hashing.
 //!
 //! The peer chooses the ids. Because the table is indexed directly by id, no choice of ids can make
-//! lookups slow. Both the number of routes and the number of batched messages are bounded.
+//! lookups slow. Literals get numbers after the ids (`routes/literals.rs`), and from then on are
+//! treated like ids. Both the routes and the number of batched messages are bounded.
+
+mod eviction;
+mod literals;
 
 use std::sync::Arc;
 
+pub(crate) use self::eviction::IDLE_INTERVAL;
+use self::eviction::Usage;
+use self::literals::{Literals, Slot};
 use crate::association::control::Amount;
 use crate::node::mailbox::Envelope;
 use crate::node::mailbox::backlog::PendingMessage;
@@ -12,24 +19,38 @@ use crate::node::mailbox::deferred::{DecodeJob, EncodedFrame};
 use crate::node::mailbox::directory::{MessageOrigin, RegistrationState};
 use crate::node::mailbox::rejected::Rejected;
 use crate::node::mailbox::route::{AuthorizedRoute, Leftover, Route};
-use crate::wire::{PlainTells, TextId};
+use crate::node::outbox::send_window::AccountId;
+use crate::wire::{PlainTells, TextId, TextRef};
 
-/// The key of a route: the dictionary ids of the target and the manifest.
+/// The key of a route: the target and the manifest. A key with a literal is valid until the next
+/// call to [`Routes::make_room`] or [`Routes::tidy`].
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RouteKey {
-    pub(crate) target: TextId,
-    pub(crate) manifest: TextId,
+    target: Slot,
+    manifest: Slot,
+}
+
+impl RouteKey {
+    #[inline]
+    pub(crate) fn of_ids(target: TextId, manifest: TextId) -> Self {
+        Self { target: Slot::of_id(target), manifest: Slot::of_id(manifest) }
+    }
 }
 
 /// The resolved routes of one link.
 pub(crate) struct Routes {
     /// Whether the messages come from a peer or from this node.
     sender: MessageOrigin,
-    /// The routes, indexed by target id. Each target has about one route per message type.
+    /// The routes, indexed by target. Each target has about one route per message type.
     by_target: Vec<Vec<ResolvedRoute>>,
     /// The routes with messages since the last flush, in the order of their first message.
     filled: Vec<RouteKey>,
-    /// The number of routes.
+    targets: Literals,
+    manifests: Literals,
+    usage: Usage,
+    /// The most recently flushed target of each account that literal targets share.
+    last_flushed: Vec<Option<Slot>>,
+    /// The number of routes to targets with an id.
     len: usize,
     /// Whether any route is restricted to certain peers.
     has_restricted: bool,
@@ -53,7 +74,7 @@ pub(crate) enum PushError {
 
 /// A cached route, with its message type and registration.
 struct ResolvedRoute {
-    manifest: TextId,
+    manifest: Slot,
     route: Box<dyn Route>,
     /// The registration that the route leads to.
     registered: Arc<RegistrationState>,
@@ -61,23 +82,77 @@ struct ResolvedRoute {
     is_restricted: bool,
     /// The messages and bytes since the last flush. Nonzero if the batch has messages.
     uncharged: Amount,
+    /// The estimated memory of the largest batch, in bytes, if the target is a literal.
+    peak_bytes: u32,
+    /// Whether the route has been used since the last eviction of unused routes.
+    is_used: bool,
 }
 
 impl Routes {
     /// Creates an empty table for the messages of `sender`.
     pub(crate) fn new(sender: MessageOrigin) -> Self {
-        let by_target = Vec::new();
-        let filled = Vec::new();
-        Self { sender, by_target, filled, len: 0, has_restricted: false, batched: 0 }
+        Self {
+            sender,
+            by_target: Vec::new(),
+            filled: Vec::new(),
+            targets: Literals::default(),
+            manifests: Literals::default(),
+            usage: Usage::default(),
+            last_flushed: Vec::new(),
+            len: 0,
+            has_restricted: false,
+            batched: 0,
+        }
+    }
+
+    /// Returns the key of a target and a manifest if they have an open route.
+    #[inline]
+    pub(crate) fn find(&mut self, target: TextRef<'_>, manifest: TextRef<'_>) -> Option<RouteKey> {
+        let target = self.targets.find(target)?;
+        let key = RouteKey { target, manifest: self.manifests.find(manifest)? };
+        self.contains(key).then_some(key)
+    }
+
+    /// Adds the route for a target and a manifest, and returns its key. All batches must be empty.
+    ///
+    /// Returns `None` for a literal target that the peer also addresses by an id, because the
+    /// messages in two batches for one actor could overtake each other.
+    pub(crate) fn add(
+        &mut self,
+        target: TextRef<'_>,
+        manifest: TextRef<'_>,
+        grant: AuthorizedRoute,
+    ) -> Option<RouteKey> {
+        let manifest = self.manifests.assign(manifest)?;
+        let key = RouteKey { target: self.targets.assign(target)?, manifest };
+        self.insert(key, grant);
+        Some(key)
     }
 
     /// Adds a route, replacing any route with the same key. All batches must be empty.
     pub(crate) fn insert(&mut self, key: RouteKey, grant: AuthorizedRoute) {
         let RouteKey { target, manifest } = key;
         let AuthorizedRoute { route, is_restricted } = grant;
-        if self.len >= MAX_ROUTES {
-            // Clearing the cache is safe, because each route is resolved again on its next message.
-            *self = Self::new(self.sender);
+        let resolved = ResolvedRoute {
+            manifest,
+            registered: Arc::clone(route.registered()),
+            route,
+            is_restricted,
+            uncharged: Amount::default(),
+            peak_bytes: 0,
+            is_used: true,
+        };
+        if target.is_literal() {
+            self.usage.add_route(&resolved);
+        } else {
+            self.targets.exclude(resolved.registered.local(), target);
+            if self.len >= MAX_ROUTES {
+                // Clearing is safe, because each route is resolved again on its next message.
+                for routes in self.by_target.iter_mut().take(Slot::IDS) {
+                    *routes = Vec::new();
+                }
+                self.len = 0;
+            }
         }
         if self.by_target.len() <= target.index() {
             self.by_target.resize_with(target.index() + 1, Vec::new);
@@ -85,11 +160,25 @@ impl Routes {
         let Some(routes) = self.by_target.get_mut(target.index()) else { return };
         let before = routes.len();
         routes.retain(|resolved| resolved.manifest != manifest);
-        let registered = Arc::clone(route.registered());
-        let uncharged = Amount::default();
-        routes.push(ResolvedRoute { manifest, route, registered, is_restricted, uncharged });
-        self.len += routes.len() - before;
+        if !target.is_literal() {
+            self.len += routes.len() + 1 - before;
+        } else if routes.len() >= MAX_TYPES {
+            routes.clear();
+        }
+        routes.reserve_exact(1);
+        routes.push(resolved);
         self.has_restricted |= is_restricted;
+    }
+
+    /// Returns the target and the manifest of a key, as the peer has sent them.
+    pub(crate) fn names(&self, key: RouteKey) -> (TextRef<'_>, TextRef<'_>) {
+        (self.targets.text(key.target), self.manifests.text(key.manifest))
+    }
+
+    /// Returns the flow control account of a key's target.
+    #[inline]
+    pub(crate) fn account(&self, key: RouteKey) -> AccountId {
+        self.targets.account(key.target)
     }
 
     /// Returns whether any route is restricted to certain peers.
@@ -100,11 +189,22 @@ impl Routes {
     /// Evicts the restricted routes, so that each is resolved again on its next message. All
     /// batches must be empty.
     pub(crate) fn evict_restricted(&mut self) {
-        for routes in &mut self.by_target {
-            routes.retain(|route| !route.is_restricted);
-        }
-        self.len = self.by_target.iter().map(Vec::len).sum();
+        self.evict(|route| route.is_restricted);
         self.has_restricted = false;
+    }
+
+    /// Evicts the routes for a literal manifest. All batches must be empty.
+    pub(crate) fn evict_manifest(&mut self, wire_name: &str) {
+        if let Some(manifest) = self.manifests.find(TextRef::Literal(wire_name)) {
+            self.evict(|route| route.manifest == manifest);
+        }
+    }
+
+    fn evict(&mut self, is_evicted: impl Fn(&ResolvedRoute) -> bool) {
+        for routes in &mut self.by_target {
+            routes.retain(|route| !is_evicted(route));
+        }
+        self.len = self.by_target.iter().take(Slot::IDS).map(Vec::len).sum();
     }
 
     /// Counts a message and adds it to the batch of its route.
@@ -131,7 +231,7 @@ impl Routes {
     /// Counts a run of plain tells and adds the run to the batch of its route. Returns `false` if
     /// the run cannot be added as a whole; the caller must then push each tell separately.
     pub(crate) fn push_tells(&mut self, tells: &PlainTells<'_>) -> bool {
-        let key = RouteKey { target: tells.target, manifest: tells.manifest };
+        let key = RouteKey::of_ids(tells.target, tells.manifest);
         let Ok(resolved) = ready_route(&mut self.by_target, self.sender, key) else { return false };
         if !resolved.route.push_tells(tells) {
             return false;
@@ -159,51 +259,66 @@ impl Routes {
         Some((Arc::clone(&resolved.registered), pending, decoding))
     }
 
-    /// Returns whether `key` has a route that supports [`defer`](Self::defer).
+    /// Returns whether `key` has a route that supports [`defer`](Self::defer), and a backlog.
     pub(crate) fn can_defer(&mut self, key: RouteKey) -> bool {
-        find(&mut self.by_target, key).is_some_and(|resolved| resolved.route.can_defer())
+        find(&mut self.by_target, key).is_some_and(|resolved| {
+            resolved.route.can_defer() && resolved.registered.backlog().is_some()
+        })
     }
 
     /// Returns whether `key` has a route whose registration still accepts messages.
+    #[inline]
     pub(crate) fn contains(&mut self, key: RouteKey) -> bool {
         let sender = self.sender;
         find(&mut self.by_target, key)
             .is_some_and(|resolved| resolved.registered.is_open_to(sender))
     }
 
-    /// Returns the messages and bytes since the last flush, by target.
-    pub(crate) fn counts(&self) -> impl Iterator<Item = (TextId, Amount)> {
-        let resolved = |key: &RouteKey| {
+    /// Returns the messages and bytes of each batch, with the account to charge.
+    pub(crate) fn counts(&self) -> impl Iterator<Item = (AccountId, Amount)> {
+        self.filled.iter().filter_map(move |key| {
             let routes = self.by_target.get(key.target.index())?;
-            routes.iter().find(|route| route.manifest == key.manifest)
-        };
-        self.filled.iter().filter_map(move |key| Some((key.target, resolved(key)?.uncharged)))
+            let resolved = routes.iter().find(|route| route.manifest == key.manifest)?;
+            Some((self.account(*key), resolved.uncharged))
+        })
     }
 
     /// Delivers every batch and resets the counts. Returns the number of messages that the
     /// mailboxes accepted, and passes the other messages to `on_leftover`.
     pub(crate) fn flush(
         &mut self,
-        mut on_leftover: impl FnMut(RouteKey, &Arc<RegistrationState>, Leftover),
+        mut on_leftover: impl FnMut(RouteKey, AccountId, &Arc<RegistrationState>, Leftover),
     ) -> u64 {
         let mut accepted = 0;
         self.batched = 0;
+        let has_many = self.len + self.targets.len() > SHRINK_THRESHOLD;
         for key in self.filled.drain(..) {
-            if let Some(resolved) = find(&mut self.by_target, key) {
-                resolved.uncharged = Amount::default();
-                accepted += resolved
-                    .route
-                    .flush(&mut |message| on_leftover(key, &resolved.registered, message));
-                if self.len > SHRINK_THRESHOLD {
-                    resolved.route.shrink();
+            let Some(resolved) = find(&mut self.by_target, key) else { continue };
+            let account = self.targets.account(key.target);
+            let batch = std::mem::take(&mut resolved.uncharged);
+            accepted += resolved
+                .route
+                .flush(&mut |message| on_leftover(key, account, &resolved.registered, message));
+            if has_many {
+                resolved.route.shrink();
+            }
+            if let Some(shared) = account.index().checked_sub(Slot::IDS) {
+                self.usage.add_batch(resolved, batch);
+                self.last_flushed.resize(self.last_flushed.len().max(shared + 1), None);
+                if let Some(last) = self.last_flushed.get_mut(shared) {
+                    *last = Some(key.target);
                 }
             }
         }
         accepted
     }
 
-    /// Returns the registration of a target.
-    pub(crate) fn registered(&self, target: usize) -> Option<&Arc<RegistrationState>> {
+    /// Returns the registration of an account's most recently flushed target.
+    pub(crate) fn registered(&self, account: AccountId) -> Option<&Arc<RegistrationState>> {
+        let target = match account.index().checked_sub(Slot::IDS) {
+            Some(shared) => self.last_flushed.get(shared).copied()??.index(),
+            None => account.index(),
+        };
         Some(&self.by_target.get(target)?.last()?.registered)
     }
 
@@ -258,9 +373,12 @@ fn find(by_target: &mut [Vec<ResolvedRoute>], key: RouteKey) -> Option<&mut Reso
     by_target.get_mut(target.index())?.iter_mut().find(|resolved| resolved.manifest == manifest)
 }
 
-/// The maximum number of routes per link. The limit is needed because a peer can define many ids
-/// for one actor.
+/// The maximum number of routes per link to targets with an id. The limit is needed because a peer
+/// can define many ids for one actor.
 const MAX_ROUTES: usize = 1024;
+/// The maximum number of routes to one literal target, because a peer can also define many ids for
+/// one manifest.
+const MAX_TYPES: usize = 128;
 /// The maximum number of routes at which each route keeps its full buffer, which is as large as one
 /// read. With more routes, the buffers are shrunk after each flush.
 const SHRINK_THRESHOLD: usize = 32;
@@ -269,141 +387,4 @@ const SHRINK_THRESHOLD: usize = 32;
 const MAX_BATCHED: usize = 1024;
 
 #[cfg(test)]
-mod tests {
-
-    use parking_lot::Mutex;
-
-    use super::*;
-    use crate::node::mailbox::directory::Directory;
-
-    type Seen = Arc<Mutex<Vec<(&'static str, u8)>>>;
-
-    /// A test route that records each flushed message under the route's name.
-    struct RecordingRoute {
-        name: &'static str,
-        batch: Vec<u8>,
-        seen: Seen,
-        registered: Arc<RegistrationState>,
-    }
-
-    impl Route for RecordingRoute {
-        fn push(&mut self, payload: &[u8], _: Envelope) -> Result<(), Rejected> {
-            self.batch.extend(payload);
-            Ok(())
-        }
-
-        fn flush(&mut self, _: &mut dyn FnMut(Leftover)) -> u64 {
-            let batch = std::mem::take(&mut self.batch);
-            let accepted = batch.len() as u64;
-            self.seen.lock().extend(batch.into_iter().map(|byte| (self.name, byte)));
-            accepted
-        }
-
-        fn defer(&self, _: EncodedFrame, _: Envelope) -> (Box<dyn PendingMessage>, DecodeJob) {
-            unreachable!("nothing is deferred here")
-        }
-
-        fn registered(&self) -> &Arc<RegistrationState> {
-            &self.registered
-        }
-    }
-
-    fn key(target: u16, manifest: u16) -> RouteKey {
-        RouteKey { target: TextId::new(target).unwrap(), manifest: TextId::new(manifest).unwrap() }
-    }
-
-    fn insert(routes: &mut Routes, key: RouteKey, name: &'static str, seen: &Seen) {
-        let seen = Arc::clone(seen);
-        let directory = Directory::default();
-        let path = "/user/a".parse().unwrap();
-        let (registered, _) = directory.insert(&path, Vec::new(), None, None).unwrap();
-        if name == "ended" {
-            directory.remove(path.local());
-        }
-        let route = Box::new(RecordingRoute { name, batch: Vec::new(), seen, registered });
-        let grant = AuthorizedRoute { route, is_restricted: name == "limited" };
-        routes.insert(key, grant);
-    }
-
-    /// Pushes a one-byte message, and returns the name of the outcome.
-    fn push(routes: &mut Routes, key: RouteKey, byte: u8) -> &'static str {
-        match routes.push(key, &[byte], Envelope::default()) {
-            Ok(()) => "pushed",
-            Err(PushError::Flush(_)) => "flush",
-            Err(PushError::Resolve(_)) => "resolve",
-            Err(PushError::Rejected(_)) => "failed",
-        }
-    }
-
-    #[test]
-    fn batches_are_flushed_in_order_of_first_message() {
-        let mut routes = Routes::new(MessageOrigin::Peer);
-        let seen = Seen::default();
-        insert(&mut routes, key(1, 9), "first", &seen);
-        insert(&mut routes, key(1000, 9), "second", &seen);
-        for (target, byte) in [(1000, 1), (1, 2), (1000, 3)] {
-            assert_eq!(push(&mut routes, key(target, 9), byte), "pushed");
-        }
-        let counts: Vec<_> =
-            routes.counts().map(|(id, uncharged)| (id.get(), uncharged.messages)).collect();
-        assert_eq!(counts, [(1000, 2), (1, 1)]);
-        assert_eq!(routes.flush(|_, _, _| unreachable!()), 3);
-        assert_eq!(*seen.lock(), [("second", 1), ("second", 3), ("first", 2)]);
-        assert_eq!(routes.flush(|_, _, _| unreachable!()), 0);
-        assert_eq!(routes.counts().count(), 0);
-    }
-
-    #[test]
-    fn other_type_for_same_actor_requires_flush() {
-        let mut routes = Routes::new(MessageOrigin::Peer);
-        let seen = Seen::default();
-        insert(&mut routes, key(1, 8), "one type", &seen);
-        insert(&mut routes, key(1, 9), "other type", &seen);
-        insert(&mut routes, key(2, 8), "other actor", &seen);
-        assert_eq!(push(&mut routes, key(1, 8), 1), "pushed");
-        assert_eq!(push(&mut routes, key(1, 8), 2), "pushed");
-        assert_eq!(push(&mut routes, key(2, 8), 3), "pushed");
-        assert_eq!(push(&mut routes, key(1, 9), 4), "flush");
-        routes.flush(|_, _, _| unreachable!());
-        assert_eq!(push(&mut routes, key(1, 9), 4), "pushed");
-    }
-
-    #[test]
-    fn route_is_resolved_again_after_registration_ends() {
-        let mut routes = Routes::new(MessageOrigin::Peer);
-        let seen = Seen::default();
-        assert_eq!(push(&mut routes, key(3, 4), 5), "resolve");
-        insert(&mut routes, key(3, 4), "ended", &seen);
-        assert_eq!(push(&mut routes, key(3, 4), 5), "resolve");
-        insert(&mut routes, key(3, 5), "other type", &seen);
-        assert_eq!(push(&mut routes, key(3, 5), 6), "pushed");
-        assert_eq!(
-            push(&mut routes, key(3, 4), 5),
-            "resolve",
-            "an ended route needs more than a flush"
-        );
-        routes.flush(|_, _, _| unreachable!());
-        seen.lock().clear();
-        insert(&mut routes, key(3, 4), "new", &seen);
-        assert_eq!(push(&mut routes, key(3, 4), 5), "pushed");
-        assert_eq!(routes.flush(|_, _, _| unreachable!()), 1);
-        assert_eq!(*seen.lock(), [("new", 5)]);
-    }
-
-    #[test]
-    fn only_restricted_routes_are_evicted() {
-        let mut routes = Routes::new(MessageOrigin::Peer);
-        let seen = Seen::default();
-        insert(&mut routes, key(1, 8), "open", &seen);
-        assert!(!routes.has_restricted());
-        insert(&mut routes, key(1, 9), "limited", &seen);
-        assert!(routes.has_restricted());
-        routes.evict_restricted();
-        assert!(!routes.has_restricted());
-        assert_eq!(
-            (push(&mut routes, key(1, 8), 1), push(&mut routes, key(1, 9), 1)),
-            ("pushed", "resolve")
-        );
-        assert_eq!(routes.len, 1);
-    }
-}
+mod tests;

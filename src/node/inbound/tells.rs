@@ -1,10 +1,10 @@
 //! Tell batching: collects the tells of one link and delivers them to the mailboxes.
 //!
-//! Most tells identify their target and manifest by dictionary ids, and wait in the batch of their
-//! route until all frames of a read are dispatched. A message that must not overtake the batched
-//! tells flushes the batches first. Tells are charged to the peer at the flush, because only then
-//! is it known which tells are finished.
+//! Most tells wait in the batch of their route until all frames of a read are dispatched. A message
+//! that must not overtake the batched tells flushes the batches first. Tells are charged to the
+//! peer at the flush, because only then is it known which tells are finished.
 
+use std::iter;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -16,10 +16,11 @@ use crate::node::inbound::by_name::{Delivered, NamedTell, TellByName, deliver_by
 use crate::node::inbound::credit::CreditTracker;
 use crate::node::inbound::link_peer::LinkPeer;
 use crate::node::inbound::routes::{PushError, RouteKey, Routes};
+use crate::node::inbound::sink_types::SinkTypes;
 use crate::node::mailbox::Envelope;
 use crate::node::mailbox::directory::MessageOrigin;
 use crate::node::mailbox::rejected::{Rejected, RejectedTell};
-use crate::node::mailbox::route::Leftover;
+use crate::node::mailbox::route::{AuthorizedRoute, Leftover};
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::outbox::send_window::AccountId;
 use crate::node::peer::Peer;
@@ -30,6 +31,7 @@ pub(super) struct Tells {
     pub(super) core: Arc<Core>,
     pub(super) routes: Routes,
     pub(super) charges: CreditTracker,
+    pub(super) sink_types: SinkTypes,
     /// The generation of the member set at the last check of the peer's permissions.
     generation: Option<u64>,
     /// The number of tells that the mailboxes have accepted since the last `take_delivered`.
@@ -40,7 +42,8 @@ impl Tells {
     pub(super) fn new(core: Arc<Core>, peer: Arc<Peer>, sender: MessageOrigin) -> Self {
         let routes = Routes::new(sender);
         let charges = CreditTracker::new(peer);
-        Self { core, routes, charges, generation: None, delivered: 0 }
+        let sink_types = SinkTypes::default();
+        Self { core, routes, charges, sink_types, generation: None, delivered: 0 }
     }
 
     /// Evicts the restricted routes if the member set has changed, so that the peer's permissions
@@ -62,15 +65,53 @@ impl Tells {
         payload: &[u8],
     ) -> Result<(), FrameFault> {
         let envelope = from.envelope(header)?;
-        match (header.target, header.manifest) {
-            (TextRef::Id(target), TextRef::Id(manifest)) if self.core.sink.is_none() => {
-                self.push(from, RouteKey { target, manifest }, payload, envelope)
-            }
-            _ => self.deliver_by_name(from, header, payload, envelope),
+        if self.core.sink.is_some() {
+            let tell = iter::once((payload, envelope));
+            return self.deliver_unbatched(from, header.target, header.manifest, tell);
+        }
+        match self.key(from, header)? {
+            Some(key) => self.push(from, key, payload, envelope),
+            None => self.deliver_by_name(from, header, payload, envelope),
         }
     }
 
-    /// Handles a tell addressed by dictionary ids, using a route that is resolved once per link.
+    /// Returns the key of a tell's route, or `None` if the tell has a literal and gets no cached
+    /// route. May deliver the batches.
+    #[inline]
+    pub(super) fn key(
+        &mut self,
+        from: &LinkPeer,
+        header: &TellHeader<'_>,
+    ) -> Result<Option<RouteKey>, FrameFault> {
+        if let (TextRef::Id(target), TextRef::Id(manifest)) = (header.target, header.manifest) {
+            return Ok(Some(RouteKey::of_ids(target, manifest)));
+        }
+        match self.routes.find(header.target, header.manifest) {
+            Some(key) => Ok(Some(key)),
+            None => self.cache_literal_route(from, header),
+        }
+    }
+
+    /// Resolves and caches the route of a tell with a literal. Only a registered path is cached, so
+    /// a peer cannot fill the cache with texts of its own.
+    #[inline(never)]
+    fn cache_literal_route(
+        &mut self,
+        from: &LinkPeer,
+        header: &TellHeader<'_>,
+    ) -> Result<Option<RouteKey>, FrameFault> {
+        self.deliver(from);
+        let target = from.dictionary.resolve(header.target)?;
+        let wire_name = from.dictionary.resolve(header.manifest)?;
+        if !self.routes.make_room() {
+            return Ok(None);
+        }
+        let grant = self.create_route(from, target, header.manifest, wire_name).ok();
+        let grant = grant.filter(|grant| grant.route.registered().local() == target);
+        Ok(grant.and_then(|grant| self.routes.add(header.target, header.manifest, grant)))
+    }
+
+    /// Adds a tell to the batch of its route, and resolves the route if necessary.
     #[inline]
     pub(super) fn push(
         &mut self,
@@ -94,13 +135,18 @@ impl Tells {
         from: &LinkPeer,
         tells: PlainTells<'_>,
     ) -> Result<(), FrameFault> {
+        if self.core.sink.is_some() {
+            let plain = tells.payloads().map(|payload| (payload, Envelope::default()));
+            let target = TextRef::Id(tells.target);
+            return self.deliver_unbatched(from, target, TextRef::Id(tells.manifest), plain);
+        }
         if self.routes.push_tells(&tells) {
             if self.routes.is_full() {
                 self.deliver(from);
             }
             return Ok(());
         }
-        let key = RouteKey { target: tells.target, manifest: tells.manifest };
+        let key = RouteKey::of_ids(tells.target, tells.manifest);
         tells.payloads().try_for_each(|payload| self.push(from, key, payload, Envelope::default()))
     }
 
@@ -116,7 +162,7 @@ impl Tells {
     ) -> Result<(), FrameFault> {
         let (envelope, resolved) = match error {
             PushError::Rejected(rejected) => {
-                self.report(from, [from.rejected_tell(key, rejected)]);
+                self.report(from, [self.rejected_tell(from, key, rejected)]);
                 return Ok(());
             }
             PushError::Flush(envelope) => {
@@ -143,13 +189,25 @@ impl Tells {
                 Rejected::new(error, envelope)
             }
         };
-        self.report(from, [from.rejected_tell(key, rejected)]);
+        self.report(from, [self.rejected_tell(from, key, rejected)]);
         Ok(())
+    }
+
+    /// Adds the target and the wire name to a rejected message.
+    pub(super) fn rejected_tell(
+        &self,
+        from: &LinkPeer,
+        key: RouteKey,
+        rejected: Rejected,
+    ) -> RejectedTell {
+        let (target, manifest) = self.routes.names(key);
+        let text = |name| from.dictionary.resolve(name).unwrap_or_default().to_owned();
+        RejectedTell { target: text(target), wire_name: text(manifest), rejected }
     }
 
     /// Charges a tell that no route has counted.
     fn count_rejected(&mut self, key: RouteKey, payload: &[u8]) {
-        let account = AccountId::of(TextRef::Id(key.target));
+        let account = self.routes.account(key);
         self.charges.charge(account, Amount::one(payload.len() as u64));
     }
 
@@ -160,13 +218,21 @@ impl Tells {
         from: &LinkPeer,
         key: RouteKey,
     ) -> Result<Result<(), DeliverError>, FrameFault> {
-        let target = from.dictionary.get(key.target)?;
-        let wire_name = from.dictionary.get(key.manifest)?;
-        let described = from.describe(&self.core.registry, TextRef::Id(key.manifest), wire_name);
-        let grant = described
-            .map_err(DeliverError::from)
-            .and_then(|described| from.route(&self.core, target, wire_name, described));
+        let (target, manifest) = self.routes.names(key);
+        let target = from.dictionary.resolve(target)?;
+        let grant = self.create_route(from, target, manifest, from.dictionary.resolve(manifest)?);
         Ok(grant.map(|grant| self.routes.insert(key, grant)))
+    }
+
+    fn create_route(
+        &self,
+        from: &LinkPeer,
+        target: &str,
+        manifest: TextRef<'_>,
+        wire_name: &str,
+    ) -> Result<AuthorizedRoute, DeliverError> {
+        let described = from.describe(&self.core.registry, manifest, wire_name)?;
+        from.route(&self.core, target, wire_name, described)
     }
 
     /// Delivers a tell immediately, by the strings of its target and manifest.
@@ -201,31 +267,27 @@ impl Tells {
 
     /// Delivers every batch, settles the charges, and reports the rejected tells.
     pub(super) fn deliver(&mut self, from: &LinkPeer) {
-        let rejected = self.flush(from);
-        self.report(from, rejected);
-    }
-
-    fn flush(&mut self, from: &LinkPeer) -> Vec<RejectedTell> {
         let Self { core, routes, charges, .. } = self;
         let mut rejected = Vec::new();
-        for (target, tells) in routes.counts() {
-            charges.charge(AccountId::of(TextRef::Id(target)), tells);
+        for (account, tells) in routes.counts() {
+            charges.charge(account, tells);
         }
-        let accepted = routes.flush(|key, registered, leftover| {
+        let accepted = routes.flush(|key, account, registered, leftover| {
             let result = match leftover {
                 Leftover::Rejected(rejected) => Err(rejected),
-                Leftover::Backlogged(pending) => charges.push_to_backlog(
-                    core,
-                    AccountId::of(TextRef::Id(key.target)),
-                    registered,
-                    pending,
-                ),
+                Leftover::Backlogged(pending) => {
+                    charges.push_to_backlog(core, account, registered.local(), registered, pending)
+                }
             };
-            rejected.extend(result.err().map(|tell| from.rejected_tell(key, tell)));
+            if let Err(tell) = result {
+                rejected.push((key, tell));
+            }
         });
-        charges.settle(|account| routes.registered(account.index()));
+        charges.settle(|account| routes.registered(account));
         self.delivered += accepted;
-        rejected
+        for (key, tell) in rejected {
+            self.report(from, [self.rejected_tell(from, key, tell)]);
+        }
     }
 
     /// Returns the number of tells that the mailboxes have accepted since the last call.

@@ -1,16 +1,18 @@
 //! Delivery through a custom sink, which may pass a tell on to the directory.
 
+use std::borrow::Cow;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::ptr;
+use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 
-use crate::codec::CodecEntry;
+use crate::codec::{CodecEntry, DecodeError};
 use crate::event::Reason;
-use crate::format::Described;
 use crate::node::inbound::by_name::{Delivered, NamedTell, TellByName};
-use crate::node::inbound::credit::CreditTracker;
 use crate::node::inbound::link_peer::unreadable;
+use crate::node::inbound::sink_types::SinkType;
+use crate::node::inbound::unbatched::LinkState;
 use crate::node::mailbox::Envelope;
 use crate::node::mailbox::directory::Directory;
 use crate::node::mailbox::rejected::Rejected;
@@ -22,42 +24,66 @@ use crate::trace::Trace;
 use crate::transport::PeerNames;
 
 /// A tell while a sink has it.
-struct InSink<'a> {
+struct InSink<'a, 'link> {
     delivery: &'a TellByName<'a>,
+    /// The registry's entry for the wire name with which the tell was sent.
+    codec: Option<&'static CodecEntry>,
     /// The payload in this node's layouts, as the sink has received it.
     payload: &'a [u8],
     /// Whether the tell is an own message of the actor to which it was sent.
     is_own: bool,
-    progress: Mutex<Progress<'a>>,
+    progress: Mutex<Progress<'a, 'link>>,
 }
 
-struct Progress<'a> {
-    charges: &'a mut CreditTracker,
+struct Progress<'a, 'link> {
+    link: &'a mut LinkState<'link>,
     trace: Trace,
     /// The result of the directory, if the sink has passed the tell on.
     delivered: Option<Delivered>,
 }
 
+/// Delivers a tell with a valid target to the node's custom sink, or past the sink if the tell is
+/// the node's own traffic.
+#[inline]
+pub(super) fn deliver_with_sink(
+    delivery: &TellByName<'_>,
+    sink_type: SinkType,
+    link: &mut LinkState<'_>,
+    envelope: Envelope,
+) -> Delivered {
+    let TellByName { core, from, tell, .. } = *delivery;
+    if core.replaces_directory() && core.directory.is_closed_to(&from.peer) {
+        return Delivered::rejected(Reason::NodeStopped, envelope);
+    }
+    match core.sink.as_ref().filter(|sink| sink_type.is_seen_by(sink, tell.target)) {
+        // The peer counts this tell as lost, so a wrapper must neither handle nor refuse it.
+        Some(_) if from.peer.was_sent_final_count.load(Ordering::Acquire) => {
+            Delivered::rejected(Reason::NodeStopped, envelope)
+        }
+        Some(sink) => deliver_to_sink(&*sink.sink, delivery, sink_type.codec, link, envelope),
+        None => link.deliver_unchanged(delivery, envelope),
+    }
+}
+
 /// Passes a tell to `sink`.
-pub(super) fn deliver_to_sink(
+fn deliver_to_sink(
     sink: &dyn RemoteMessageSink,
     delivery: &TellByName<'_>,
-    charges: &mut CreditTracker,
+    codec: Option<&'static CodecEntry>,
+    link: &mut LinkState<'_>,
     mut envelope: Envelope,
 ) -> Delivered {
-    let TellByName { core, from, tell, described, .. } = *delivery;
-    let NamedTell { target, wire_name, payload } = tell;
+    let TellByName { from, tell: NamedTell { target, wire_name, .. }, .. } = *delivery;
     let Some(peer) = &from.node else { return Delivered::rejected(Reason::LinkLost, envelope) };
-    let convert = |sent: Described<'_>| sent.to_local(core.codec(target, wire_name), payload);
-    let payload = match described.map_or(Ok(payload.into()), convert) {
+    let payload = match local_payload(delivery, codec) {
         Ok(payload) => payload,
         Err(error) => return Delivered::rejected(unreadable(error), envelope),
     };
     let late_reason = envelope.reply.as_mut().map(ReplyTo::await_late_reason);
     #[cfg(feature = "otel")]
     let trace_parent = envelope.trace.parent().copied();
-    let progress = Mutex::new(Progress { charges, trace: envelope.trace, delivered: None });
-    let arrival = InSink { delivery, payload: &payload, is_own: envelope.is_own, progress };
+    let progress = Mutex::new(Progress { link, trace: envelope.trace, delivered: None });
+    let arrival = InSink { delivery, codec, payload: &payload, is_own: envelope.is_own, progress };
     let inbound = InboundTell {
         target,
         wire_name,
@@ -81,7 +107,29 @@ pub(super) fn deliver_to_sink(
     arrival.finish(result, is_ask)
 }
 
-impl InSink<'_> {
+/// Returns the payload in this node's layouts.
+#[inline]
+fn local_payload<'a>(
+    delivery: &TellByName<'a>,
+    codec: Option<&'static CodecEntry>,
+) -> Result<Cow<'a, [u8]>, DecodeError> {
+    let TellByName { core, tell, described, .. } = *delivery;
+    match described.filter(|described| described.may_need_conversion()) {
+        Some(described) => {
+            let codec = codec.or_else(|| core.codec(tell.target, tell.wire_name));
+            described.to_local(codec, tell.payload)
+        }
+        None => Ok(tell.payload.into()),
+    }
+}
+
+/// Compares two texts, which are usually the same slice.
+#[inline]
+fn is_same(one: &str, other: &str) -> bool {
+    ptr::eq(one, other) || one == other
+}
+
+impl InSink<'_, '_> {
     /// Combines the results of the sink and of the directory, so that the tell counts once.
     fn finish(self, result: Result<(), DeliverError>, is_ask: bool) -> Delivered {
         let (registered, envelope) = match self.progress.into_inner().delivered {
@@ -98,9 +146,10 @@ impl InSink<'_> {
     }
 }
 
-impl Arrival for InSink<'_> {
+impl Arrival for InSink<'_, '_> {
     fn codec(&self, target: &str, wire_name: &str) -> Option<&'static CodecEntry> {
-        self.delivery.core.codec(target, wire_name)
+        let known = self.codec.filter(|_| is_same(wire_name, self.delivery.tell.wire_name));
+        known.or_else(|| self.delivery.core.codec(target, wire_name))
     }
 
     fn deliver(&self, directory: &Directory, tell: InboundTell<'_>) -> Result<(), DeliverError> {
@@ -110,9 +159,12 @@ impl Arrival for InSink<'_> {
             return Err(DeliverError { reason: Reason::SinkRefused, detail });
         }
         let InboundTell { target, wire_name, payload, sender, mut reply, .. } = tell;
-        ActorPath::check_local(target).map_err(|_| Reason::Malformed)?;
+        let has_same_target = is_same(target, sent.target);
+        if !has_same_target {
+            ActorPath::check_local(target).map_err(|_| Reason::Malformed)?;
+        }
         // The sender's own bytes keep the fields that this node does not know, but may forward.
-        let is_unchanged = ptr::eq(payload, self.payload) && wire_name == sent.wire_name;
+        let is_unchanged = ptr::eq(payload, self.payload) && is_same(wire_name, sent.wire_name);
         let (payload, described) =
             if is_unchanged { (sent.payload, described) } else { (payload, None) };
         if let Some(reply) = &mut reply {
@@ -122,14 +174,18 @@ impl Arrival for InSink<'_> {
         let envelope = Envelope {
             sender,
             reply,
-            is_own: self.is_own && target == sent.target,
+            is_own: self.is_own && has_same_target,
             trace: std::mem::take(&mut progress.trace),
             #[cfg(feature = "entities")]
             key: tell.key,
             ..Envelope::default()
         };
-        let named = NamedTell { target, wire_name, payload };
-        let delivered = self.delivery.deliver_once(named, described, progress.charges, envelope);
+        let delivered = if has_same_target && is_unchanged {
+            progress.link.deliver_unchanged(self.delivery, envelope)
+        } else {
+            let named = NamedTell { target, wire_name, payload };
+            self.delivery.deliver_once(named, described, progress.link.charges, envelope)
+        };
         let outcome = &progress.delivered.insert(delivered).outcome;
         outcome.as_ref().copied().map_err(|rejected| rejected.error.clone())
     }

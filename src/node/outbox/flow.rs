@@ -9,89 +9,18 @@
 //! Holding a tell costs more than twice as much as passing the tell through a lane. A sender that
 //! can wait therefore receives `Full` instead, and is woken by the next grant.
 
-use std::collections::VecDeque;
-
+use super::flow_control::FlowControl;
 use super::held::{HeldItem, HeldTells, Released};
 use super::lanes::Lanes;
 use super::message::Message;
 use super::queued::QueuedTellHeader;
 use super::{OfferError, QUANTUM};
-use crate::association::control::{Grant, Standing};
+use crate::association::control::{Grant, Stalled, Standing};
 use crate::lane::Lane;
 use crate::node::outbox::acks::{LossAccounting, Position};
-use crate::node::outbox::send_window::{AccountId, SendWindow};
+use crate::node::outbox::send_window::AccountId;
 use crate::settings::OutboxSettings;
 use crate::wire::{self, FrameKind, RawFrame};
-
-/// The credit of each target, and the tells that are waiting for credit.
-#[derive(Debug, Default)]
-pub(super) struct FlowControl {
-    pub(super) credit: SendWindow,
-    pub(super) held: HeldTells,
-    /// The accounts whose held tells may have received credit.
-    ready: VecDeque<AccountId>,
-    /// Whether a tell was refused because the table of held tells was full, since senders were last
-    /// woken.
-    has_refused_for_capacity: bool,
-    /// Whether a sender that can wait was refused for lack of credit, since senders were last
-    /// woken.
-    has_refused_for_credit: bool,
-    /// Whether any target has released all of its held tells, since senders were last woken.
-    has_drained_account: bool,
-}
-
-impl FlowControl {
-    /// Returns whether any held tells may have received credit.
-    pub(super) fn is_ready(&self) -> bool {
-        !self.ready.is_empty()
-    }
-
-    /// Returns whether any sender is waiting for credit, and clears the flags.
-    pub(super) fn take_credit_wakeup(&mut self) -> bool {
-        std::mem::take(&mut self.has_refused_for_credit)
-            | std::mem::take(&mut self.has_refused_for_capacity)
-    }
-
-    /// Returns whether waiting senders should retry, and clears the corresponding flags.
-    ///
-    /// Senders retry when the table of held tells is at most half full, or when any target has
-    /// released all of its held tells, regardless of how much is held for other targets.
-    pub(super) fn take_capacity_wakeup(&mut self, settings: &OutboxSettings) -> bool {
-        let has_drained_account = std::mem::take(&mut self.has_drained_account);
-        let is_half_empty = self.held.bytes() <= settings.max_held_bytes / 2
-            && self.held.frames() <= settings.max_held_frames / 2;
-        let wake_for_capacity =
-            self.has_refused_for_capacity && (is_half_empty || has_drained_account);
-        self.has_refused_for_capacity &= !wake_for_capacity;
-        let wake_for_credit = self.has_refused_for_credit && has_drained_account;
-        self.has_refused_for_credit &= !wake_for_credit;
-        wake_for_capacity || wake_for_credit
-    }
-
-    /// Checks that the table has capacity for another held tell.
-    fn admit(&mut self, settings: &OutboxSettings) -> Result<(), OfferError> {
-        if self.has_capacity(settings) {
-            return Ok(());
-        }
-        self.has_refused_for_capacity = true;
-        Err(OfferError::Full)
-    }
-
-    fn has_capacity(&self, settings: &OutboxSettings) -> bool {
-        self.held.bytes() < settings.max_held_bytes && self.held.frames() < settings.max_held_frames
-    }
-
-    /// Marks every account with held tells as ready.
-    pub(super) fn mark_all_ready(&mut self) {
-        self.ready = self.held.accounts().into();
-    }
-
-    fn mark_ready(&mut self, id: AccountId) {
-        if self.held.contains(id) && !self.ready.contains(&id) {
-            self.ready.push_back(id);
-        }
-    }
-}
 
 impl Lanes {
     /// Checks the outbox limits for a large message.
@@ -101,7 +30,9 @@ impl Lanes {
         settings: &OutboxSettings,
     ) -> Result<(), OfferError> {
         let account = message.account(&mut self.names);
-        let has_credit = account.is_none_or(|id| self.flow.credit.has_credit(id));
+        let FlowControl { credit, held, .. } = &mut self.flow;
+        let path = message.target().unwrap_or_default();
+        let has_credit = account.is_none_or(|id| credit.has_credit(id) && !held.blocks(id, path));
         if has_credit || self.is_closed {
             self.admit(Lane::Bulk, settings)
         } else {
@@ -134,7 +65,7 @@ impl Lanes {
         let account = message.account(&mut self.names);
         let size = message.payload().len() as u64;
         if let Some(id) = account {
-            if !self.flow.credit.spend(id, size) {
+            if !self.flow.spend(id, message.target(), size) {
                 return self.hold(id, message, settings).map(|()| None);
             }
         }
@@ -160,7 +91,8 @@ impl Lanes {
         }
         self.admit_held(message, settings)?;
         let names = &mut self.names;
-        self.flow.held.push(id, |out| message.frame(names, out))?;
+        let path = message.target().unwrap_or_default();
+        self.flow.held.push(id, path, |out| message.frame(names, out))?;
         self.flow.credit.set_held(id, true);
         self.count_message::<M>();
         Ok(())
@@ -174,10 +106,10 @@ impl Lanes {
         message: &M,
     ) -> Option<Vec<u8>> {
         let Some(id) = message.account(&mut self.names) else { return Some(chunks) };
-        if self.flow.credit.spend(id, message.payload().len() as u64) {
+        if self.flow.spend(id, message.target(), message.payload().len() as u64) {
             return Some(chunks);
         }
-        self.flow.held.push_chunks(id, chunks);
+        self.flow.held.push_chunks(id, message.target().unwrap_or_default(), chunks);
         self.flow.credit.set_held(id, true);
         None
     }
@@ -228,7 +160,8 @@ impl Lanes {
             for (raw, frame) in frames(&slab) {
                 match QueuedTellHeader::parse(raw) {
                     Some(tell) => {
-                        earlier.push_frame(AccountId::of(tell.target), frame);
+                        let path = self.names.text(tell.target);
+                        earlier.push_frame(AccountId::of(tell.target), path, frame);
                         asks.extend(tell.correlation);
                     }
                     None => self.ordinary.append_frame(frame),
@@ -243,11 +176,12 @@ impl Lanes {
                 let Some(tell) = QueuedTellHeader::parse(raw) else { continue };
                 asks.extend(tell.correlation);
                 let id = AccountId::of(tell.target);
+                let path = self.names.text(tell.target);
                 match raw.kind {
                     // This is the first chunk of a message. The item also contains the remaining
                     // chunks.
-                    FrameKind::CHUNK => earlier.push_chunks(id, item.to_vec()),
-                    _ => earlier.push_frame(id, frame),
+                    FrameKind::CHUNK => earlier.push_chunks(id, path, item.to_vec()),
+                    _ => earlier.push_frame(id, path, frame),
                 }
             }
         }
@@ -262,6 +196,9 @@ impl Lanes {
     pub(super) fn reset_credit(&mut self) {
         let queued = self.queued_tells();
         self.flow.credit.reset(queued.into_iter());
+        for id in self.flow.held.accounts() {
+            self.flow.stall(&Stalled { account: id.get(), paths: Vec::new() });
+        }
         self.flow.mark_all_ready();
     }
 
@@ -276,10 +213,6 @@ impl Lanes {
         for (id, bytes) in self.queued_tells() {
             self.flow.credit.refund(id, bytes);
         }
-        for id in self.flow.held.accounts() {
-            self.flow.credit.set_held(id, false);
-        }
-        self.flow.ready.clear();
     }
 
     /// Moves about a quantum of held tells that have credit into their lanes. Appends the positions
@@ -291,9 +224,8 @@ impl Lanes {
             let bytes = self.release_some(id, asks);
             released += bytes;
             if bytes == 0 {
-                let is_held = self.flow.held.contains(id);
-                self.flow.credit.set_held(id, is_held);
-                self.flow.has_drained_account |= !is_held;
+                self.flow.credit.set_held(id, self.flow.held.contains(id));
+                self.flow.has_drained_account |= !self.flow.held.awaits_credit(id);
                 self.flow.ready.pop_front();
             }
         }

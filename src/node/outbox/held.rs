@@ -1,7 +1,8 @@
 //! Held tells: encoded tells that are waiting for flow control credit, grouped by target.
 //!
 //! This table only stores the tells. The outbox enforces the limits and decides when to release a
-//! target's tells.
+//! target's tells. The targets of a shared account take turns, except for those that the receiver
+//! has stalled.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -12,14 +13,23 @@ use crate::node::outbox::undecided::Undecided;
 /// The tells that are waiting for credit.
 #[derive(Debug, Default)]
 pub(super) struct HeldTells {
-    /// The queue of each account, indexed by account number. A peer has at most about two thousand
-    /// accounts.
-    queues: Vec<VecDeque<HeldItem>>,
+    /// The targets of each account in the order of their turns, indexed by account number. A peer
+    /// has at most about two thousand accounts.
+    accounts: Vec<VecDeque<Target>>,
     frames: usize,
     bytes: usize,
 }
 
-/// A run of tells to one account.
+/// A target that has held tells or is stalled.
+#[derive(Debug)]
+struct Target {
+    /// The path, or an empty string if the target has an account of its own.
+    path: Box<str>,
+    items: VecDeque<HeldItem>,
+    is_stalled: bool,
+}
+
+/// A run of tells to one target.
 #[derive(Debug)]
 pub(super) enum HeldItem {
     /// Consecutive complete frames. The frames before the offset `begin` have already been
@@ -47,15 +57,16 @@ impl HeldTells {
         self.bytes
     }
 
-    /// Appends the frame that `encode` writes to the account's queue. On failure, `encode` must
+    /// Appends the frame that `encode` writes to the target's queue. On failure, `encode` must
     /// leave the buffer unchanged.
     pub(super) fn push<E>(
         &mut self,
         id: AccountId,
+        path: &str,
         encode: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
     ) -> Result<(), E> {
         let mut new_buffer = Vec::new();
-        let queue = self.queue(id);
+        let queue = &mut self.target(id, path).items;
         let last = match queue.back_mut() {
             Some(HeldItem::Frames { bytes, .. }) => Some(bytes),
             Some(HeldItem::Chunks(_) | HeldItem::Undecided(_)) | None => None,
@@ -68,12 +79,12 @@ impl HeldTells {
         if is_new && encoded.is_ok() {
             queue.push_back(HeldItem::Frames { bytes: new_buffer, start: 0 });
         }
-        encoded.inspect(|()| self.record_push(added))
+        encoded.inspect(|()| self.record_push(added)).inspect_err(|_| self.prune(id))
     }
 
     /// Appends a frame that is already encoded.
-    pub(super) fn push_frame(&mut self, id: AccountId, frame: &[u8]) {
-        let copied = self.push(id, |out| {
+    pub(super) fn push_frame(&mut self, id: AccountId, path: &str, frame: &[u8]) {
+        let copied = self.push(id, path, |out| {
             out.extend_from_slice(frame);
             Ok::<_, Infallible>(())
         });
@@ -81,19 +92,19 @@ impl HeldTells {
     }
 
     /// Appends a large message.
-    pub(super) fn push_chunks(&mut self, id: AccountId, chunks: Vec<u8>) {
-        self.push_item(id, HeldItem::Chunks(chunks));
+    pub(super) fn push_chunks(&mut self, id: AccountId, path: &str, chunks: Vec<u8>) {
+        self.push_item(id, path, HeldItem::Chunks(chunks));
     }
 
     /// Appends an item that contains a single message.
-    pub(super) fn push_item(&mut self, id: AccountId, item: HeldItem) {
+    pub(super) fn push_item(&mut self, id: AccountId, path: &str, item: HeldItem) {
         self.record_push(item.bytes());
-        self.queue(id).push_back(item);
+        self.target(id, path).items.push_back(item);
     }
 
     /// Replaces each undecided message with the result of `change`.
     pub(super) fn map_undecided(&mut self, change: impl Fn(Undecided) -> HeldItem) {
-        for item in self.queues.iter_mut().flatten() {
+        for item in self.accounts.iter_mut().flatten().flat_map(|target| &mut target.items) {
             let before = item.bytes();
             if let HeldItem::Undecided(message) = item {
                 *item = change(std::mem::take(message));
@@ -106,22 +117,49 @@ impl HeldTells {
     pub(super) fn prepend(&mut self, earlier: Self) {
         self.frames += earlier.frames;
         self.bytes += earlier.bytes;
-        for (mut queue, number) in earlier.queues.into_iter().zip(0..) {
+        for (targets, number) in earlier.accounts.into_iter().zip(0..) {
             let Some(id) = AccountId::new(number) else { continue };
-            queue.append(self.queue(id));
-            *self.queue(id) = queue;
+            for Target { path, mut items, .. } in targets {
+                let later = &mut self.target(id, &path).items;
+                items.append(later);
+                *later = items;
+            }
         }
     }
 
-    /// Returns whether the account has held tells.
+    /// Returns whether the account has held tells or stalled targets.
     pub(super) fn contains(&self, id: AccountId) -> bool {
-        self.queues.get(id.index()).is_some_and(|queue| !queue.is_empty())
+        self.targets(id).next().is_some()
     }
 
-    /// Removes the first item of an account without updating the counters. The caller must pass the
-    /// outcome to [`put_back`](Self::put_back).
+    /// Returns whether the account has held tells that need only credit.
+    pub(super) fn awaits_credit(&self, id: AccountId) -> bool {
+        self.targets(id).any(|target| !target.is_stalled)
+    }
+
+    /// Returns whether a new tell to `path` must be held even if its account has credit.
+    pub(super) fn blocks(&self, id: AccountId, path: &str) -> bool {
+        self.targets(id).any(|target| !target.is_stalled || *target.path == *path)
+    }
+
+    /// Replaces the stalled targets of a shared account.
+    pub(super) fn set_stalled(&mut self, id: AccountId, paths: &[String]) {
+        for target in self.accounts.get_mut(id.index()).into_iter().flatten() {
+            target.is_stalled = false;
+        }
+        for path in paths {
+            self.target(id, path).is_stalled = true;
+        }
+        self.prune(id);
+    }
+
+    /// Removes the first item of the target whose turn it is, without updating the counters. The
+    /// caller must pass the outcome to [`put_back`](Self::put_back).
     pub(super) fn take_first(&mut self, id: AccountId) -> Option<HeldItem> {
-        self.queues.get_mut(id.index())?.pop_front()
+        let targets = self.accounts.get_mut(id.index())?;
+        let turn = targets.iter().position(|target| !target.is_stalled)?;
+        targets.rotate_left(turn + 1);
+        targets.back_mut()?.items.pop_front()
     }
 
     /// Puts back the unreleased remainder of the item from [`take_first`](Self::take_first), and
@@ -129,8 +167,16 @@ impl HeldTells {
     pub(super) fn put_back(&mut self, id: AccountId, released: Released, rest: Option<HeldItem>) {
         self.frames -= released.frames;
         self.bytes -= released.bytes;
+        let Some(targets) = self.accounts.get_mut(id.index()) else { return };
+        let Some(target) = targets.back_mut() else { return };
         if let Some(item) = rest {
-            self.queue(id).push_front(item);
+            target.items.push_front(item);
+        }
+        if !target.is_needed() {
+            targets.pop_back();
+        } else if released.frames == 0 {
+            // The target keeps its turn, or the same targets could be first after every grant.
+            targets.rotate_right(1);
         }
     }
 
@@ -140,7 +186,7 @@ impl HeldTells {
         predicate: impl Fn(&[u8]) -> bool,
     ) -> Vec<Vec<u8>> {
         let mut removed = Vec::new();
-        for queue in &mut self.queues {
+        for Target { items: queue, .. } in self.accounts.iter_mut().flatten() {
             let (selected, kept) = std::mem::take(queue).into_iter().partition(|item| match item {
                 HeldItem::Chunks(chunks) => predicate(chunks),
                 HeldItem::Frames { .. } | HeldItem::Undecided(_) => false,
@@ -149,34 +195,73 @@ impl HeldTells {
             let selected: VecDeque<HeldItem> = selected;
             removed.extend(selected.into_iter().map(HeldItem::into_bytes));
         }
+        for targets in &mut self.accounts {
+            targets.retain(Target::is_needed);
+        }
         self.frames -= removed.len();
         self.bytes -= removed.iter().map(Vec::len).sum::<usize>();
         removed
     }
 
-    /// Returns the accounts that have held tells.
+    /// Returns the accounts that have held tells or stalled targets.
     pub(super) fn accounts(&self) -> Vec<AccountId> {
-        let non_empty = self.queues.iter().zip(0..).filter(|(queue, _)| !queue.is_empty());
+        let non_empty = self.accounts.iter().zip(0..).filter(|(targets, _)| !targets.is_empty());
         non_empty.filter_map(|(_, number)| AccountId::new(number)).collect()
     }
 
-    /// Empties the table and returns the tells, preserving the order for each target.
+    /// Removes and returns the tells, preserving the order for each target. Stalled targets stay
+    /// stalled.
     pub(super) fn drain(&mut self) -> Vec<Vec<u8>> {
-        let taken = std::mem::take(self);
-        taken.queues.into_iter().flatten().map(HeldItem::into_bytes).collect()
+        (self.frames, self.bytes) = (0, 0);
+        let mut tells = Vec::new();
+        for targets in &mut self.accounts {
+            let items = targets.iter_mut().flat_map(|target| std::mem::take(&mut target.items));
+            tells.extend(items.map(HeldItem::into_bytes));
+            targets.retain(Target::is_needed);
+        }
+        if self.accounts.iter().all(VecDeque::is_empty) {
+            self.accounts = Vec::new();
+        }
+        tells
     }
 
-    fn queue(&mut self, id: AccountId) -> &mut VecDeque<HeldItem> {
-        if self.queues.len() <= id.index() {
-            self.queues.resize_with(id.index() + 1, VecDeque::new);
+    fn targets(&self, id: AccountId) -> impl Iterator<Item = &Target> {
+        self.accounts.get(id.index()).into_iter().flatten()
+    }
+
+    /// Returns a target, adding it if necessary. The caller must give the target a tell, stall it,
+    /// or [prune](Self::prune) the account.
+    fn target(&mut self, id: AccountId, path: &str) -> &mut Target {
+        if self.accounts.len() <= id.index() {
+            self.accounts.resize_with(id.index() + 1, VecDeque::new);
         }
-        // The resize above guarantees that the index is in bounds.
-        &mut self.queues[id.index()]
+        // The resize above and the push below guarantee that the indexes are in bounds.
+        let targets = &mut self.accounts[id.index()];
+        let path = if id.is_shared() { path } else { "" };
+        let index = targets.iter().position(|target| *target.path == *path).unwrap_or_else(|| {
+            let items = VecDeque::new();
+            targets.push_back(Target { path: path.into(), items, is_stalled: false });
+            targets.len() - 1
+        });
+        &mut targets[index]
+    }
+
+    /// Removes the targets that neither have held tells nor are stalled.
+    fn prune(&mut self, id: AccountId) {
+        if let Some(targets) = self.accounts.get_mut(id.index()) {
+            targets.retain(Target::is_needed);
+        }
     }
 
     fn record_push(&mut self, bytes: usize) {
         self.frames += 1;
         self.bytes += bytes;
+    }
+}
+
+impl Target {
+    fn is_needed(&self) -> bool {
+        self.is_stalled || !self.items.is_empty()
     }
 }
 
@@ -223,90 +308,4 @@ impl Default for HeldItem {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::wire;
-
-    fn id(number: u16) -> AccountId {
-        AccountId::new(number).unwrap()
-    }
-
-    fn frame(body: u8) -> Vec<u8> {
-        let mut out = Vec::new();
-        let mark = wire::begin(&mut out, wire::FrameKind::GOSSIP);
-        out.push(body);
-        wire::finish(&mut out, mark, 16).unwrap();
-        out
-    }
-
-    fn push(held: &mut HeldTells, account: u16, body: u8) {
-        let push = |out: &mut Vec<u8>| {
-            out.extend(frame(body));
-            Ok::<(), ()>(())
-        };
-        held.push(id(account), push).unwrap();
-    }
-
-    /// Removes an account's tells individually, and returns the last byte of each tell.
-    fn pop_all(held: &mut HeldTells, account: u16) -> Vec<u8> {
-        let mut seen = Vec::new();
-        while let Some(item) = held.take_first(id(account)) {
-            let (bytes, rest) = match item {
-                HeldItem::Chunks(chunks) => (chunks, None),
-                HeldItem::Undecided(_) => panic!("unexpected undecided message"),
-                HeldItem::Frames { bytes, start } => {
-                    let end = start + frame(0).len();
-                    (bytes[start..end].to_vec(), HeldItem::remainder(bytes, end))
-                }
-            };
-            seen.push(bytes[bytes.len() - 1]);
-            held.put_back(id(account), Released { frames: 1, bytes: bytes.len() }, rest);
-        }
-        seen
-    }
-
-    #[test]
-    fn each_account_releases_tells_in_order_and_updates_counts() {
-        let mut held = HeldTells::default();
-        for body in 0..100 {
-            push(&mut held, u16::from(body % 2), body);
-            if body % 10 == 9 {
-                held.push_chunks(id(1), vec![1, 2, 200]);
-            }
-        }
-        assert_eq!((held.frames(), held.bytes()), (110, 100 * frame(0).len() + 30));
-        let odd = pop_all(&mut held, 1);
-        assert_eq!(odd[..7], [1, 3, 5, 7, 9, 200, 11]);
-        assert_eq!(odd.len(), 60);
-        assert_eq!(held.accounts(), [id(0)]);
-        assert_eq!((held.frames(), held.bytes()), (50, 50 * frame(0).len()));
-        assert_eq!(pop_all(&mut held, 0), (0..100).step_by(2).collect::<Vec<_>>());
-        assert_eq!((held.frames(), held.bytes(), held.accounts().len()), (0, 0, 0));
-    }
-
-    #[test]
-    fn failed_encoding_leaves_table_empty() {
-        let mut held = HeldTells::default();
-        held.push(id(7), |_| Err(())).unwrap_err();
-        assert_eq!((held.frames(), held.bytes(), held.accounts().len()), (0, 0, 0));
-    }
-
-    #[test]
-    fn drain_excludes_released_frames() {
-        let mut held = HeldTells::default();
-        for body in 0..3 {
-            push(&mut held, 4, body);
-        }
-        let Some(HeldItem::Frames { bytes, .. }) = held.take_first(id(4)) else {
-            panic!("expected a run of three frames")
-        };
-        let length = frame(0).len();
-        held.put_back(
-            id(4),
-            Released { frames: 1, bytes: length },
-            HeldItem::remainder(bytes, length),
-        );
-        assert_eq!(held.drain(), [[frame(1), frame(2)].concat()]);
-        assert_eq!((held.frames(), held.bytes()), (0, 0));
-    }
-}
+mod tests;

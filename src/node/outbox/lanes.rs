@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use super::bulk::{BulkLane, Piece};
-use super::flow::FlowControl;
+use super::flow_control::FlowControl;
 use super::message::Message;
 use super::names::NameTable;
 use super::ordinary::OrdinaryLane;
@@ -165,6 +165,9 @@ impl Lanes {
         std::mem::swap(&mut self.control, &mut batch.control);
         self.control_frames = 0;
         self.names.define(defined, &mut batch.control);
+        if self.names.has_literal_targets {
+            self.flow.announce(&mut batch.control);
+        }
         self.ordinary.recycle(std::mem::take(&mut batch.ordinary));
         if self.is_bulk_next || self.ordinary.is_empty() {
             if let Some((piece, frames)) = self.bulk.take(self.ordinary.dequeued()) {

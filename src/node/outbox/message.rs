@@ -16,7 +16,7 @@ use crate::wire::{self, Extensions, FrameError, FrameKind, TextRef};
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Outgoing<'a> {
     pub(crate) target: &'a str,
-    /// The caller's cache of the target's dictionary id, or 0 if the id is not known yet.
+    /// The caller's cache of the target's dictionary id or shared account, or 0 at first.
     pub(crate) target_id: &'a AtomicU16,
     pub(crate) manifest: WireName,
     pub(crate) sender: Option<&'a str>,
@@ -112,8 +112,7 @@ impl Message for Outgoing<'_> {
     // call.
     #[inline(always)]
     fn account(&self, names: &mut NameTable) -> Option<AccountId> {
-        let id = names.intern_cached(self.target, self.target_id);
-        Some(AccountId::of(text_ref(self.target, id)))
+        Some(names.account(self.target, self.target_id))
     }
 
     fn can_wait(&self) -> bool {
@@ -130,7 +129,7 @@ impl Message for Outgoing<'_> {
     fn frame(&self, names: &mut NameTable, out: &mut Vec<u8>) -> Result<(), OfferError> {
         let is_plain = self.key.is_none() && self.trace.bytes().is_none();
         if self.sender.is_none() && is_plain {
-            let target = names.intern_cached(self.target, self.target_id);
+            let target = names.account(self.target, self.target_id).text_id();
             if let Some((target, manifest)) = target.zip(names.last_manifest(self.manifest)) {
                 let written = match self.ask {
                     None => wire::TellHeader::encode_plain(target, manifest, self.payload, out),
@@ -153,10 +152,9 @@ impl Message for Outgoing<'_> {
 
     #[inline]
     fn header(&self, names: &mut NameTable, out: &mut Vec<u8>) -> Result<(), OfferError> {
-        let target = names.intern_cached(self.target, self.target_id);
-        let sender = self.sender.map(|text| text_ref(text, names.definitions.intern(text)));
-        let mut literal = String::new();
-        let manifest = names.manifest(self.manifest, &mut literal)?;
+        let target = names.account(self.target, self.target_id).text_id();
+        let sender = self.sender.map(|text| text_ref(text, names.definitions.intern_path(text)));
+        let manifest = names.manifest(self.manifest)?;
         let deadline = self.ask.map(|ask| frame::deadline_record(ask.timeout));
         let mut records = Vec::new();
         let constrains_reply =
@@ -235,9 +233,8 @@ impl Message for OutgoingReply<'_> {
 
     #[inline]
     fn header(&self, names: &mut NameTable, out: &mut Vec<u8>) -> Result<(), OfferError> {
-        let mut literal = String::new();
         let manifest = match self.manifest {
-            ReplyName::Local(name) => names.manifest(name, &mut literal)?,
+            ReplyName::Local(name) => names.manifest(name)?,
             ReplyName::Relayed(text) => TextRef::Literal(text),
         };
         let header = wire::ReplyHeader::new(self.correlation, manifest);

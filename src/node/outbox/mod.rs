@@ -25,6 +25,7 @@ pub(crate) mod acks;
 mod bulk;
 mod descriptions;
 mod flow;
+mod flow_control;
 mod held;
 mod lanes;
 mod message;
@@ -55,7 +56,7 @@ pub(crate) use self::undecided::Form;
 use self::lanes::Lanes;
 use self::message::Message;
 use crate::association::LinkId;
-use crate::association::control::{ControlPdu, Grant, Standing};
+use crate::association::control::{ControlPdu, Grant, Stalled, Standing};
 use crate::codec::CodecRegistry;
 use crate::event::Reason;
 use crate::format::Interned;
@@ -288,6 +289,13 @@ impl Outbox {
         self.wake_for_credit(inner);
     }
 
+    /// Applies the receiver's list of the stalled targets of an account.
+    pub(crate) fn stall(&self, stalled: &Stalled) {
+        let mut inner = self.inner.lock();
+        inner.flow.stall(stalled);
+        self.wake_for_credit(inner);
+    }
+
     /// Applies the receiver's account totals at the beginning of a link.
     pub(crate) fn reconcile_credit(&self, accounts: &[Standing], is_last: bool) {
         let mut inner = self.inner.lock();
@@ -324,6 +332,7 @@ impl Outbox {
     pub(crate) fn activate(&self, link: LinkId, writer: Arc<Cork>, is_first: IsFirstLink) {
         let mut inner = self.inner.lock();
         inner.acks.begin_link();
+        inner.flow.has_announced = false;
         match is_first {
             IsFirstLink::Yes => inner.reset_credit(),
             IsFirstLink::No => inner.begin_link_credit(),
@@ -462,7 +471,7 @@ impl Outbox {
         let mut inner = self.inner.lock();
         inner.refund();
         inner.acks.unmark_unwritten();
-        let held = inner.flow.held.drain();
+        let held = inner.flow.drain();
         let ordinary = inner.ordinary.drain();
         let bulk = inner.bulk.drain();
         inner.control.clear();

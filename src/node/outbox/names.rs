@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use super::OfferError;
 use super::descriptions::{Descriptions, Name};
 use super::queued::QueuedTellHeader;
+use super::send_window::AccountId;
 use crate::codec::{CodecEntry, CodecRegistry};
 use crate::format::{Descriptor, Interned};
 use crate::frame;
@@ -50,11 +51,15 @@ pub(super) struct NameTable {
     pub(super) registry: Option<CodecRegistry>,
     /// The names by type and encoding, or `None` if the format has found no room.
     manifests: HashMap<(TypeId, u16), Option<Name>, BuildHasherDefault<IdHasher>>,
+    /// The wire names of the entries in `manifests` that have no id.
+    literals: HashMap<(TypeId, u16), String, BuildHasherDefault<IdHasher>>,
     /// A cache of the most recent lookup in `manifests`, because consecutive messages often have
     /// the same type.
     last: Option<((TypeId, u16), TextId)>,
     /// The manifests that belong to built-in services.
     service_manifests: Vec<TextId>,
+    /// Whether any target has found no room in the dictionary.
+    pub(super) has_literal_targets: bool,
 }
 
 impl NameTable {
@@ -97,7 +102,7 @@ impl NameTable {
 
     /// Records that a manifest belongs to a built-in service.
     pub(super) fn mark_service_manifest(&mut self, name: WireName) {
-        if let Ok(TextRef::Id(id)) = self.find_manifest(name, &mut String::new()) {
+        if let Ok(TextRef::Id(id)) = self.find_manifest(name) {
             self.service_manifests
                 .extend(Some(id).filter(|id| !self.service_manifests.contains(id)));
         }
@@ -113,27 +118,27 @@ impl NameTable {
         self.definitions.since(0).map(|(_, text)| text.to_owned()).collect()
     }
 
+    /// Returns the account of a target, which also tells its dictionary id. `cached` holds the
+    /// account's number plus 1, or 0 before the first call.
     #[inline]
-    pub(super) fn intern_cached(&mut self, text: &str, cached: &AtomicU16) -> Option<TextId> {
-        match TextId::new(cached.load(Ordering::Relaxed)) {
-            Some(id) => Some(id),
-            None => {
-                let id = self.definitions.intern(text)?;
-                cached.store(id.get(), Ordering::Relaxed);
-                Some(id)
-            }
-        }
+    pub(super) fn account(&mut self, target: &str, cached: &AtomicU16) -> AccountId {
+        AccountId::new(cached.load(Ordering::Relaxed).wrapping_sub(1))
+            .unwrap_or_else(|| self.find_account(target, cached))
+    }
+
+    #[cold]
+    fn find_account(&mut self, target: &str, cached: &AtomicU16) -> AccountId {
+        let account = AccountId::of(text_ref(target, self.definitions.intern_path(target)));
+        self.has_literal_targets |= account.is_shared();
+        cached.store(account.get() + 1, Ordering::Relaxed);
+        account
     }
 
     #[inline]
-    pub(super) fn manifest<'a>(
-        &mut self,
-        name: WireName,
-        literal: &'a mut String,
-    ) -> Result<TextRef<'a>, OfferError> {
+    pub(super) fn manifest(&mut self, name: WireName) -> Result<TextRef<'_>, OfferError> {
         match self.last_manifest(name) {
             Some(id) => Ok(TextRef::Id(id)),
-            None => self.find_manifest(name, literal),
+            None => self.find_manifest(name),
         }
     }
 
@@ -143,17 +148,15 @@ impl NameTable {
         self.last.filter(|(last, _)| *last == (name.type_id, name.form)).map(|(_, id)| id)
     }
 
-    fn find_manifest<'a>(
-        &mut self,
-        name: WireName,
-        literal: &'a mut String,
-    ) -> Result<TextRef<'a>, OfferError> {
-        let id = self.name(name).ok_or(OfferError::TooManyFormats)?.id;
-        match id {
-            Some(id) => self.last = Some(((name.type_id, name.form), id)),
-            None => *literal = format!("{}:{}", name.descriptor.codec, name.descriptor.manifest),
+    fn find_manifest(&mut self, name: WireName) -> Result<TextRef<'_>, OfferError> {
+        let key = (name.type_id, name.form);
+        if let Some(id) = self.name(name).ok_or(OfferError::TooManyFormats)?.id {
+            self.last = Some((key, id));
+            return Ok(TextRef::Id(id));
         }
-        Ok(text_ref(literal, id))
+        let Descriptor { codec, manifest, .. } = name.descriptor;
+        let literal = self.literals.entry(key).or_insert_with(|| format!("{codec}:{manifest}"));
+        Ok(TextRef::Literal(literal))
     }
 
     fn name(&mut self, name: WireName) -> Option<Name> {

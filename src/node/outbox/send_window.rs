@@ -16,9 +16,9 @@
 //! **Accounts.** An account's number is derived from the target's dictionary id, which denotes the
 //! same text for the lifetime of an incarnation, so a lookup needs no hashing. Targets sent as
 //! literal text are hashed to 1,024 shared accounts. Hashing bounds memory without a table that a
-//! peer could fill, and both ends find the same account without negotiation. Two targets that share
-//! an account can slow each other down, but only if there are more targets than the dictionary can
-//! hold.
+//! peer could fill, and both ends find the same account without negotiation. If a slow target uses
+//! up a shared account, the receiver stalls that target, and grants new credit for the others
+//! (`peer/recv_window/waiters.rs`).
 //!
 //! **Links.** The receiver never counts frames that were lost with a broken link. On every link
 //! after the first, the receiver therefore reports its totals (`Standing`), and the sender corrects
@@ -37,7 +37,7 @@
 
 use crate::association::control::{Amount, Grant, Standing};
 use crate::hash::fnv1a_32;
-use crate::wire::{DICTIONARY_ENTRIES, TextRef};
+use crate::wire::{DICTIONARY_ENTRIES, TextId, TextRef};
 
 /// The number of a flow control account, which represents a target on a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -57,7 +57,7 @@ struct SendAccount {
     on_link: Amount,
     /// Whether the receiver has yet to report its totals on the current link.
     awaits_totals: bool,
-    /// Whether the account has held tells, in which case later tells must queue behind them.
+    /// Whether the account has held tells or stalled targets, so that a new tell may have to queue.
     is_held: bool,
 }
 
@@ -73,8 +73,21 @@ impl AccountId {
 
     /// Validates an account number received from a peer. Returns `None` if the number is out of
     /// range.
+    #[inline]
     pub(crate) fn new(number: u16) -> Option<Self> {
         (usize::from(number) < MAX_ACCOUNTS).then_some(Self(number))
+    }
+
+    /// Returns the dictionary id of the account's target, or `None` for an account of literals.
+    #[inline]
+    pub(crate) fn text_id(self) -> Option<TextId> {
+        TextId::new(self.0 + 1)
+    }
+
+    /// Returns whether several targets may share the account.
+    #[inline]
+    pub(crate) fn is_shared(self) -> bool {
+        self.0 >= DICTIONARY_ENTRIES
     }
 
     pub(crate) fn get(self) -> u16 {
@@ -100,13 +113,13 @@ impl SendWindow {
         true
     }
 
-    /// Returns whether a new tell could be sent now.
+    /// Returns whether the account has credit, regardless of held tells.
     pub(crate) fn has_credit(&mut self, id: AccountId) -> bool {
         let account = self.account(id);
-        !account.is_held && account.offered.is_below(account.granted)
+        account.offered.is_below(account.granted)
     }
 
-    /// Spends credit for the account's first held tell. Returns `false` if no credit is available.
+    /// Spends credit for a tell that overtakes no held tell. Returns `false` without credit.
     pub(crate) fn spend_for_held(&mut self, id: AccountId, bytes: u64) -> bool {
         let account = self.account(id);
         let has_credit = account.offered.is_below(account.granted);
@@ -124,7 +137,7 @@ impl SendWindow {
         account.on_link = account.on_link.minus(amount);
     }
 
-    /// Records whether the account has held tells.
+    /// Records whether the account has held tells or stalled targets.
     pub(crate) fn set_held(&mut self, id: AccountId, is_held: bool) {
         self.account(id).is_held = is_held;
     }

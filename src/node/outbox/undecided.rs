@@ -157,7 +157,7 @@ impl Lanes {
             None => HeldItem::Undecided(message),
         };
         if let Some(id) = tell.account(&mut self.names) {
-            self.flow.held.push_item(id, item);
+            self.flow.held.push_item(id, tell.target, item);
             self.flow.credit.set_held(id, true);
             self.count_message::<Outgoing<'_>>();
         }

@@ -282,13 +282,16 @@ impl Peer {
     }
 
     fn write_due_credit(&self, out: &mut Vec<u8>) {
-        let due = {
+        let (stalls, due) = {
             let mut window = self.recv_window();
             if !window.is_due() {
                 return;
             }
-            window.take_due()
+            (window.take_stalls(), window.take_due())
         };
+        for stalled in stalls {
+            append(&ControlPdu::Stalled(stalled), out);
+        }
         for grants in due.chunks(MAX_ACCOUNTS_TOLD) {
             append(&ControlPdu::Credit { grants: grants.to_vec() }, out);
         }
@@ -298,8 +301,11 @@ impl Peer {
     pub(crate) fn grant_local_credit(&self) {
         let mut window = self.recv_window();
         if window.is_due() {
-            let due = window.take_due();
+            let (stalls, due) = (window.take_stalls(), window.take_due());
             drop(window);
+            for stalled in &stalls {
+                self.outbox.stall(stalled);
+            }
             self.outbox.grant(&due);
         }
     }
@@ -382,11 +388,13 @@ impl Peer {
     /// Returns the PDUs that report the account totals, sent at the start of every link after the
     /// first.
     fn account_totals(&self) -> Vec<ControlPdu> {
-        let totals = self.recv_window().account_totals();
+        let mut window = self.recv_window();
+        let (stalls, totals) = (window.all_stalls(), window.account_totals());
+        drop(window);
         let chunks = totals.chunks(MAX_ACCOUNTS_TOLD).map(<[_]>::to_vec);
         let pdus = chunks.map(|accounts| ControlPdu::Standing { accounts, is_last: false });
         let last = ControlPdu::Standing { accounts: Vec::new(), is_last: true };
-        pdus.chain([last]).collect()
+        stalls.into_iter().map(ControlPdu::Stalled).chain(pdus).chain([last]).collect()
     }
 
     /// Records the outbox positions of asks to the peer, and cancels the asks whose callers have

@@ -27,8 +27,12 @@
 //!    └────────────────────┴─ a message waits ────┴───────────────────┘
 //! ```
 
+mod stalls;
+mod waiters;
+
 use std::sync::Arc;
 
+use self::waiters::Waiters;
 use crate::association::control::{Amount, Grant, Standing};
 use crate::node::outbox::send_window::{AccountId, INITIAL_CREDIT};
 use crate::node::peer::window_share::{TargetWindow, WindowShare};
@@ -41,6 +45,10 @@ pub(crate) struct RecvWindow {
     accounts: Vec<RecvAccount>,
     /// The accounts whose latest grant has not been sent to the peer yet.
     due: Vec<AccountId>,
+    /// The accounts whose latest list of stalled targets has not been sent to the peer yet.
+    due_stalls: Vec<AccountId>,
+    /// Whether the peer holds its tells to stalled targets.
+    may_stall: bool,
     /// A counter of the peer's incarnations, so that messages left over from an old incarnation are
     /// not credited to the new incarnation.
     epoch: u64,
@@ -70,6 +78,8 @@ struct RecvAccount {
     /// The number of messages beyond the share that may be in flight under the last grant.
     reserved: u64,
     window_share: Option<WindowShare>,
+    /// The targets with waiting tells, if the account is shared and its targets may be stalled.
+    waiters: Option<Box<Waiters>>,
     is_due: bool,
 }
 
@@ -79,12 +89,14 @@ pub(crate) struct Ticket {
     id: AccountId,
     epoch: u64,
     bytes: u64,
+    /// The index of the target among the account's waiters.
+    waiter: Option<u32>,
 }
 
 impl Ticket {
     /// Returns the ticket of a message that has used no credit. No incarnation has its epoch.
     fn without_credit() -> Self {
-        Self { id: AccountId::of(TextRef::Literal("")), epoch: u64::MAX, bytes: 0 }
+        Self { id: AccountId::of(TextRef::Literal("")), epoch: u64::MAX, bytes: 0, waiter: None }
     }
 
     /// Returns the number of bytes charged for the message, including overhead.
@@ -98,6 +110,8 @@ impl RecvWindow {
         Self {
             accounts: Vec::new(),
             due: Vec::new(),
+            due_stalls: Vec::new(),
+            may_stall: false,
             epoch: 0,
             held_bytes: 0,
             window: window(settings),
@@ -124,12 +138,18 @@ impl RecvWindow {
         self.maybe_grant(id);
     }
 
-    /// Admits a message to a backlog.
+    /// Admits a message to a backlog. `path` is the target as the peer has named it.
     ///
     /// Returns `None` if the peer has exceeded its credit, or if the message would exceed the limit
     /// on the peer's held bytes.
-    pub(crate) fn enter_backlog(&mut self, id: AccountId, bytes: u64) -> Option<Ticket> {
+    pub(crate) fn enter_backlog(
+        &mut self,
+        id: AccountId,
+        path: &str,
+        bytes: u64,
+    ) -> Option<Ticket> {
         let epoch = self.epoch;
+        let may_stall = self.may_stall && id.is_shared();
         let held_bytes = self.held_bytes.saturating_add(bytes + BACKLOG_OVERHEAD_BYTES);
         let has_capacity = held_bytes <= self.max_held_bytes;
         let account = self.account(id);
@@ -139,8 +159,10 @@ impl RecvWindow {
         }
         account.waiting = account.waiting.plus(Amount::one(bytes));
         account.reset_window();
+        let waiters = may_stall.then(|| account.waiters.get_or_insert_default());
+        let waiter = waiters.and_then(|waiters| waiters.enter(path, Amount::one(bytes)));
         self.held_bytes = held_bytes;
-        Some(Ticket { id, epoch, bytes })
+        Some(Ticket { id, epoch, bytes, waiter })
     }
 
     /// Admits a message that has used no credit to a backlog, regardless of the limits.
@@ -166,10 +188,9 @@ impl RecvWindow {
         if ticket.epoch != self.epoch {
             return;
         }
+        self.end_wait(ticket);
         let account = self.account(ticket.id);
-        let amount = Amount::one(ticket.bytes);
-        account.waiting = account.waiting.minus(amount);
-        account.freed = account.freed.plus(amount);
+        account.freed = account.freed.plus(Amount::one(ticket.bytes));
         self.maybe_grant(ticket.id);
     }
 
@@ -177,8 +198,7 @@ impl RecvWindow {
     /// counts the message as freed later.
     pub(crate) fn cancel_backlog(&mut self, ticket: &Ticket) {
         self.held_bytes = self.held_bytes.saturating_sub(ticket.cost());
-        let account = self.account(ticket.id);
-        account.waiting = account.waiting.minus(Amount::one(ticket.bytes));
+        self.end_wait(ticket);
     }
 
     /// Accounts for a message that an actor has paused, and returns its cost in bytes.
@@ -213,9 +233,9 @@ impl RecvWindow {
         }
     }
 
-    /// Returns true if there are grants to send.
+    /// Returns true if there are grants or lists of stalled targets to send.
     pub(crate) fn is_due(&self) -> bool {
-        !self.due.is_empty()
+        !self.due.is_empty() || !self.due_stalls.is_empty()
     }
 
     /// Takes the grants that have not been sent to the peer yet.
@@ -246,17 +266,26 @@ impl RecvWindow {
     pub(crate) fn restart(&mut self) {
         self.accounts.clear();
         self.due.clear();
+        self.due_stalls.clear();
+        self.may_stall = false;
         self.epoch += 1;
         self.spare = self.max_window;
     }
 
-    /// Schedules a grant if at least half of the window is free and credit is not withheld.
+    /// Schedules a grant if one is due and credit is not withheld.
     fn maybe_grant(&mut self, id: AccountId) {
         let is_withheld =
             |target| self.accounts.get(id.index()).is_some_and(|account| account.is_for(target));
         if self.withheld.iter().any(is_withheld) {
             return;
         }
+        self.grant_if_half_free(id);
+        if self.stall_if_exhausted(id) {
+            self.grant_if_half_free(id);
+        }
+    }
+
+    fn grant_if_half_free(&mut self, id: AccountId) {
         let full = self.window;
         let spare = self.spare;
         let max_window = self.max_window;
@@ -272,7 +301,7 @@ impl RecvWindow {
         if !account.should_grant(window) {
             return;
         }
-        account.granted = account.granted.max(account.freed.plus(window));
+        account.granted = account.granted.max(account.settled().plus(window));
         account.extra = (account.waiting.messages == 0).then_some(extra);
         let outstanding = account.outstanding();
         // A grant that was triggered by the byte count can leave message credit from earlier grants
@@ -305,7 +334,7 @@ impl RecvAccount {
     }
 
     fn should_grant(&self, window: Amount) -> bool {
-        let increase = self.freed.plus(window).minus(self.granted);
+        let increase = self.settled().plus(window).minus(self.granted);
         increase.messages >= (window.messages / 2).max(1)
             || increase.bytes >= (window.bytes / 2).max(1)
     }
@@ -326,7 +355,7 @@ impl RecvAccount {
 
     /// Returns the amount that may be in flight beyond the initial window.
     fn outstanding(&self) -> Amount {
-        self.granted.minus(self.freed).minus(INITIAL_CREDIT)
+        self.granted.minus(self.settled()).minus(INITIAL_CREDIT)
     }
 
     fn join(&mut self, target_window: Option<&Arc<TargetWindow>>) {

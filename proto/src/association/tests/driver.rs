@@ -318,7 +318,8 @@ impl TestDriver {
             | ControlPdu::Refused { .. }
             | ControlPdu::Codecs { .. }
             | ControlPdu::Credit { .. }
-            | ControlPdu::Standing { .. } => {}
+            | ControlPdu::Standing { .. }
+            | ControlPdu::Stalled(_) => {}
         }
         self.send(link, Packet::Control(pdu));
     }

@@ -121,6 +121,7 @@ fn hash_pdu(pdu: &ControlPdu, hasher: &mut impl Hasher) {
         | ControlPdu::Refused { .. }
         | ControlPdu::Codecs { .. }
         | ControlPdu::Credit { .. }
-        | ControlPdu::Standing { .. } => {}
+        | ControlPdu::Standing { .. }
+        | ControlPdu::Stalled(_) => {}
     }
 }

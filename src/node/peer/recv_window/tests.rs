@@ -103,7 +103,7 @@ impl Model {
         if self.is_fast && self.backlog.is_empty() {
             freed = Amount::one(bytes);
         } else {
-            let ticket = self.receiver.enter_backlog(id(account), bytes);
+            let ticket = self.receiver.enter_backlog(id(account), "", bytes);
             self.backlog
                 .push_back(ticket.expect("a sender that respects its credit is never refused"));
         }
@@ -220,7 +220,7 @@ fn window_doubles_until_message_enters_backlog() {
     for expected in [1000, 2000, 4000, 5000, 5000] {
         assert_eq!(next_window(&mut receiver, 0, &target_window), expected);
     }
-    let ticket = receiver.enter_backlog(id(0), 1).unwrap();
+    let ticket = receiver.enter_backlog(id(0), "", 1).unwrap();
     assert_eq!(next_window(&mut receiver, 0, &target_window), 1000);
     assert_eq!(
         next_window(&mut receiver, 0, &target_window),
@@ -257,7 +257,7 @@ fn extra_credit_stays_reserved_until_used() {
     for expected in [1000, 2000, 4000, 5000] {
         assert_eq!(next_window(&mut receiver, 0, &target_windows[0]), expected);
     }
-    let ticket = receiver.enter_backlog(id(0), 1).unwrap();
+    let ticket = receiver.enter_backlog(id(0), "", 1).unwrap();
     for expected in [1000, 2000, 2000] {
         assert_eq!(next_window(&mut receiver, 1, &target_windows[1]), expected);
     }
@@ -311,11 +311,11 @@ fn senders_to_one_target_share_its_window() {
 #[test]
 fn backlog_refuses_peer_beyond_credit_or_held_bytes_limit() {
     let mut receiver = RecvWindow::new(&settings(1));
-    let tickets: Vec<_> = (0..1000).map_while(|_| receiver.enter_backlog(id(0), 0)).collect();
+    let tickets: Vec<_> = (0..1000).map_while(|_| receiver.enter_backlog(id(0), "", 0)).collect();
     assert_eq!(tickets.len(), 256);
     let settings = modified(settings(1), |inbound| inbound.max_held_bytes = 100_000);
     let mut receiver = RecvWindow::new(&settings);
-    let held = (0..1000).filter(|number| receiver.enter_backlog(id(*number), 10_000).is_some());
+    let held = (0..1000).filter(|number| receiver.enter_backlog(id(*number), "", 10_000).is_some());
     assert_eq!(held.count(), 9);
 }
 
@@ -324,11 +324,11 @@ fn deferred_decoding_leaves_capacity_for_full_mailboxes() {
     let settings = modified(settings(1), |inbound| inbound.max_held_bytes = 100_000);
     let mut receiver = RecvWindow::new(&settings);
     assert!(receiver.may_defer(id(0), 70_000));
-    let first = receiver.enter_backlog(id(0), 70_000).unwrap();
+    let first = receiver.enter_backlog(id(0), "", 70_000).unwrap();
     assert!(!receiver.may_defer(id(0), 1), "no credit is left");
     assert!(receiver.may_defer(id(1), 1000));
     assert!(!receiver.may_defer(id(1), 10_000));
-    assert!(receiver.enter_backlog(id(1), 10_000).is_some());
+    assert!(receiver.enter_backlog(id(1), "", 10_000).is_some());
     receiver.leave_backlog(&first);
     assert!(receiver.may_defer(id(0), 10_000), "the account has credit again");
 }
@@ -336,7 +336,7 @@ fn deferred_decoding_leaves_capacity_for_full_mailboxes() {
 #[test]
 fn new_incarnation_resets_accounts_but_keeps_held_bytes() {
     let mut receiver = RecvWindow::new(&settings(1));
-    let old = receiver.enter_backlog(id(0), 500).unwrap();
+    let old = receiver.enter_backlog(id(0), "", 500).unwrap();
     receiver.restart();
     assert!(receiver.account_totals().is_empty());
     let held = receiver.held_bytes;
