@@ -6,14 +6,18 @@
 //! `allocation_counter` crate installs the global allocator of this binary.
 
 mod address_grammar;
+mod bulk_cost;
 mod codec_conformance;
 mod codec_registry;
 mod corpora;
 mod derive;
 mod downing_conformance;
 mod group_cost;
+mod literal_cost;
 mod named_crate;
 mod numbers;
+mod path_cost;
+mod sink_cost;
 mod wire_format;
 
 use tellwire::codec::CodecRegistry;

@@ -5,8 +5,8 @@ use std::fmt;
 use serde::de::Visitor;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A byte string that is serialized in a single operation, whereas serde handles a `Vec<u8>` byte
-/// by byte. Both types have the same encoding in bincode.
+/// A byte string that is serialized in a single operation, whereas most codecs handle a `Vec<u8>`
+/// byte by byte. Both types have the same encoding in bincode.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Bytes(pub Vec<u8>);
 

@@ -22,7 +22,7 @@ mod success;
 #[cfg(test)]
 mod tests;
 
-use std::any::type_name;
+use std::any::{TypeId, type_name};
 use std::fmt;
 use std::marker::PhantomData;
 use std::slice;
@@ -43,6 +43,7 @@ pub use self::stored::{decode_stored, encode_stored};
 use self::success::DecodeSuccess;
 pub use self::success::Success;
 pub(super) use self::success::versions;
+use super::bincode::bulk::element_width;
 use super::encoding::Accepts;
 use super::format::{Descriptor, Parts};
 use super::framed::{FRAMED, Reader, Writer};
@@ -228,20 +229,29 @@ composite!(
     |_| false,
     |_| None,
     |list, [version, _], out, check| {
+        if has_bulk_copy::<T>() {
+            return Bincode::encode(list, out);
+        }
         Bincode::encode(&list.len(), out)?;
         write(list, version, out, check)
     },
     |kind| {
         let with = |part: DecodableVersion<T>| {
             let shape = Shape::Vec(Arc::clone(&part.shape));
+            let is_bulk = has_bulk_copy::<T>() && *part.name == *T::MANIFEST;
             DecodableVersion::new(kind, &[&*part.name.clone()], shape, move |values| {
-                values.list(&*part.read)
+                if is_bulk { values.read() } else { values.list(&*part.read) }
             })
         };
         decodable_part_versions::<T>().into_iter().map(with).collect()
     },
     |_, _, _| None
 );
+
+/// Returns whether bincode copies a `Vec<T>` in bulk. Such a `T` is built in, and needs no check.
+fn has_bulk_copy<T: 'static>() -> bool {
+    element_width(TypeId::of::<Vec<T>>()).is_some()
+}
 
 /// A function like [`Composite::write`].
 type WriteParts<M> = fn(&M, [usize; 2], &mut Vec<u8>, Option<Check>) -> Result<(), CodecFault>;

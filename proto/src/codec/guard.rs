@@ -294,6 +294,20 @@ impl Guard {
         self.charge_memory::<T, E>()
     }
 
+    /// Charges `count` elements of `size` bytes each, if the budgets cover them and the end of their
+    /// sequence. Otherwise charges nothing, and returns `false`.
+    #[inline]
+    pub(super) fn try_charge(&self, count: usize, size: usize) -> bool {
+        let elements = self.elements.get().saturating_sub(count);
+        let memory = self.memory.get().saturating_sub(count.saturating_mul(size));
+        let is_covered = elements > 0 && memory >= size;
+        if is_covered {
+            self.elements.set(elements);
+            self.memory.set(memory);
+        }
+        is_covered
+    }
+
     /// Charges an element to the element budget.
     #[inline]
     fn charge_element<E: Error>(&self) -> Result<(), E> {

@@ -4,6 +4,7 @@
 //! integer costs several calls and the result for each field reserves space for a large error.
 //! `tests.rs` verifies that both implementations agree byte for byte.
 
+pub(super) mod bulk;
 mod read;
 #[cfg(test)]
 mod tests;
@@ -24,7 +25,7 @@ pub(super) const MAX_BYTES: usize = 64 * 1024 * 1024;
 
 /// A reader for the consecutive values of a message, which share a single decoding budget.
 pub(super) struct Values<'de> {
-    guard: Guard,
+    guard: &'de Guard,
     reader: Reader<'de>,
 }
 
@@ -40,11 +41,15 @@ impl Values<'_> {
             return Err(CodecFault::TooLarge { limit });
         }
         let guard = Guard::new(Budget::for_input(bytes.len()));
-        let mut values = Values { guard, reader: Reader::new(bytes) };
+        let mut values = Values { guard: &guard, reader: Reader::guarded(bytes, &guard) };
         // Return the message directly, because each intermediate step would move the value again.
         match read(&mut values) {
             Ok(message) if values.is_complete() => Ok(message),
-            outcome => Err(values.fault(bytes.len(), outcome.map(drop))),
+            outcome => {
+                let Reader { remaining, cause, .. } = values.reader;
+                let extra = remaining.len();
+                Err(Self::fault(guard, outcome.map(drop), cause, bytes.len(), extra))
+            }
         }
     }
 
@@ -53,13 +58,18 @@ impl Values<'_> {
         self.reader.remaining.is_empty() && self.guard.is_within_budget()
     }
 
-    /// Builds the error for a failed decoding. `input_len` is the length of the input.
+    /// Builds the error for a failed decoding. `extra` of the `input_len` bytes are unread.
     #[cold]
-    fn fault(self, input_len: usize, outcome: Result<(), ReadError>) -> CodecFault {
-        let Self { guard, reader: Reader { remaining, cause } } = self;
+    fn fault(
+        guard: Guard,
+        outcome: Result<(), ReadError>,
+        cause: Option<ReadCause>,
+        input_len: usize,
+        extra: usize,
+    ) -> CodecFault {
         match guard.finish_by(outcome, |_| cause.map(ReadCause::message)) {
-            Ok(()) => CodecFault::Trailing { extra: remaining.len() },
-            Err(fault) => fault.at_byte(input_len - remaining.len()),
+            Ok(()) => CodecFault::Trailing { extra },
+            Err(fault) => fault.at_byte(input_len - extra),
         }
     }
 

@@ -1,10 +1,11 @@
 //! Bincode deserializer, compatible with bincode 2 in its standard configuration. `write.rs`
 //! documents the encoding.
 //!
-//! The deserializer enforces no limits itself, and relies on a
-//! [`Guard`](crate::codec::guard::Guard) between the deserializer and the message type. The
-//! deserializer never allocates, because the guard requests strings and bytes in borrowed form.
+//! The deserializer enforces no limits itself, and relies on a [`Guard`] between the deserializer
+//! and the message type. The guard requests strings and bytes in borrowed form, so the deserializer
+//! allocates only for a bulk copy of numbers that are present in the input.
 
+use std::any::TypeId;
 use std::fmt;
 
 use serde::de::{
@@ -12,13 +13,16 @@ use serde::de::{
     VariantAccess, Visitor,
 };
 
-use super::{U16, U32, U64, U128};
+use super::{U16, U32, U64, U128, bulk};
+use crate::codec::guard::Guard;
 
 /// A deserializer that consumes a byte slice from the front.
 pub(in crate::codec) struct Reader<'de> {
     pub(in crate::codec) remaining: &'de [u8],
     /// The cause of the decoding error, if known.
     pub(super) cause: Option<ReadCause>,
+    /// The guard to which bulk copies are charged.
+    guard: Option<&'de Guard>,
 }
 
 /// A cause of a decoding error that the reader itself detects.
@@ -37,7 +41,37 @@ pub(in crate::codec) struct ReadError;
 
 impl<'de> Reader<'de> {
     pub(in crate::codec) fn new(bytes: &'de [u8]) -> Self {
-        Self { remaining: bytes, cause: None }
+        Self { remaining: bytes, cause: None, guard: None }
+    }
+
+    /// Creates a reader for the seeds of `guard`.
+    #[inline]
+    pub(super) fn guarded(bytes: &'de [u8], guard: &'de Guard) -> Self {
+        Self { remaining: bytes, cause: None, guard: Some(guard) }
+    }
+
+    /// Reads a long sequence into a `Vec` of fixed-width numbers, in bulk if possible.
+    #[inline(never)]
+    fn read_numbers<V: Visitor<'de>>(
+        &mut self,
+        length: usize,
+        width: usize,
+        visitor: V,
+    ) -> Result<V::Value, ReadError> {
+        let is_bulk = self.charge_bulk(length, width, typeid::of::<V>());
+        // For an empty sequence, the guard still checks the depth and charges the end.
+        let mut list = self.deserialize_tuple(if is_bulk { 0 } else { length }, visitor)?;
+        if is_bulk {
+            bulk::decode(&mut list, self.take(length * width)?);
+        }
+        Ok(list)
+    }
+
+    /// Charges a sequence to the guard, if the sequence can be copied in bulk for `visitor`.
+    fn charge_bulk(&self, length: usize, width: usize, visitor: TypeId) -> bool {
+        length.saturating_mul(width) <= self.remaining.len()
+            && bulk::is_plain_visitor(visitor)
+            && self.guard.is_some_and(|guard| guard.try_charge(length, width))
     }
 
     #[inline]
@@ -239,7 +273,10 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
     #[inline]
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ReadError> {
         let length = self.read_length()?;
-        self.deserialize_tuple(length, visitor)
+        match bulk::element_width(typeid::of::<V::Value>()) {
+            Some(width) if length >= bulk::MIN_LENGTH => self.read_numbers(length, width, visitor),
+            _ => self.deserialize_tuple(length, visitor),
+        }
     }
 
     #[inline]

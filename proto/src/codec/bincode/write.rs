@@ -14,6 +14,7 @@
 //!
 //! All numbers are little-endian.
 
+use std::any::TypeId;
 use std::cell::Cell;
 use std::fmt;
 
@@ -22,7 +23,7 @@ use serde::ser::{
     SerializeTuple, SerializeTupleStruct, SerializeTupleVariant, Serializer,
 };
 
-use super::{U16, U32, U64, U128};
+use super::{U16, U32, U64, U128, bulk};
 use crate::codec::CodecFault;
 
 /// A serializer that appends to a buffer, up to a size limit.
@@ -113,6 +114,31 @@ impl<'a> Writer<'a> {
         }
     }
 
+    /// Returns the width of the items, if a sequence of `length` items can be written in bulk.
+    #[inline]
+    pub(in crate::codec) fn bulk_width(&self, item: TypeId, length: usize) -> Option<usize> {
+        let width = bulk::item_width(item)?;
+        let fits = length >= bulk::MIN_LENGTH && length.saturating_mul(width) <= self.remaining;
+        fits.then_some(width)
+    }
+
+    /// Writes `length` items, for which [`bulk_width`](Self::bulk_width) has returned `width`.
+    #[inline]
+    pub(in crate::codec) fn write_bulk<I: Iterator<Item: Serialize>>(
+        &mut self,
+        items: I,
+        length: usize,
+        width: usize,
+    ) -> Result<(), WriteError> {
+        let start = self.out.len();
+        // The additional slot reveals an iterator with too many items.
+        self.out.resize(start + (length + 1) * width, 0);
+        let count = bulk::encode(items, self.out.split_at_mut(start).1);
+        self.out.truncate(start + length * width);
+        self.remaining = self.remaining.saturating_sub(length * width);
+        if count == length { Ok(()) } else { Err(wrong_length()) }
+    }
+
     #[cold]
     fn too_large(&self) -> WriteError {
         WriteError(Box::new(CodecFault::TooLarge { limit: self.limit }))
@@ -124,6 +150,13 @@ fn unknown_length() -> WriteError {
     WriteError(Box::new(CodecFault::encode(
         "the length of a list or map must be known in advance, which the serde attribute \
          `flatten` prevents",
+    )))
+}
+
+#[cold]
+fn wrong_length() -> WriteError {
+    WriteError(Box::new(CodecFault::encode(
+        "the iterator of a list yields another number of elements than its `size_hint` promises",
     )))
 }
 
@@ -266,6 +299,23 @@ impl Serializer for &mut Writer<'_> {
     fn serialize_seq(self, length: Option<usize>) -> Result<Self, WriteError> {
         self.write_length(length)?;
         Ok(self)
+    }
+
+    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, items: I) -> Result<(), WriteError> {
+        let mut items = items.into_iter();
+        let Some(length) = bulk::exact_length(items.size_hint()) else {
+            return Err(unknown_length());
+        };
+        self.write_varint(length as u64)?;
+        if let Some(width) = self.bulk_width(typeid::of::<I::Item>(), length) {
+            return self.write_bulk(items, length, width);
+        }
+        let mut count = 0;
+        items.try_for_each(|item| {
+            count += 1;
+            item.serialize(&mut *self)
+        })?;
+        if count == length { Ok(()) } else { Err(wrong_length()) }
     }
 
     #[inline]

@@ -3,7 +3,7 @@
 //! An application compiles each of its types once for every deserializer. This one therefore has no
 //! logic of its own, and passes each request to a [`Source`] behind a trait object.
 
-use std::any::type_name;
+use std::any::{TypeId, type_name};
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -18,6 +18,7 @@ use super::check::{Check, Reread, reread};
 use super::scalar::{Scalar, Value};
 use super::{MAX_DEPTH, Traced};
 use crate::codec::CodecFault;
+use crate::codec::bincode::bulk;
 
 /// A type whose layout can be traced, and into which values can be converted.
 #[derive(Debug, Clone, Copy)]
@@ -53,6 +54,12 @@ pub(super) trait Source<'de> {
     /// Aliases have equal identifiers.
     fn identify(&mut self, _identifier: Option<u64>) -> Result<(), Stop> {
         Ok(())
+    }
+
+    /// Takes all elements of the sequence that was just opened, if they can be copied in bulk for
+    /// the visitor with this id.
+    fn take_numbers(&mut self, _visitor: TypeId) -> Option<&'de [u8]> {
+        None
     }
 
     /// Returns whether only the value of the next entry is wanted, and no entry will be built.
@@ -230,7 +237,14 @@ impl<'de> Deserializer<'de> for Erased<'_, 'de> {
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
-        self.elements(&Request::new::<V>(Container::Seq), visitor)
+        self.source.open(&Request::new::<V>(Container::Seq))?;
+        let is_numeric = bulk::element_width(typeid::of::<V::Value>()).is_some();
+        let numbers = if is_numeric { self.source.take_numbers(typeid::of::<V>()) } else { None };
+        let mut list = visitor.visit_seq(Elements(self.source))?;
+        if let Some(bytes) = numbers {
+            bulk::decode(&mut list, bytes);
+        }
+        self.source.close().and(Ok(list))
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(

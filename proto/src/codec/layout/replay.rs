@@ -1,14 +1,20 @@
 //! The second half of a conversion, which presents the output of `rewrite` to the reader's type,
 //! and encodes the resulting value.
 
+use std::any::TypeId;
+
 use serde::Deserialize;
 
 use super::Traced;
 use super::deserializer::{Container, Output, Request, STOP, Source, Stop};
 use super::scalar::{Scalar, Value};
 use crate::codec::bincode::Reader;
+use crate::codec::bincode::bulk::unguarded_visitor;
 use crate::codec::guard::Budget;
 use crate::codec::{CodecFault, shorten};
+
+/// The tag of a sequence of fixed-width numbers that have no tags of their own.
+pub(super) const NUMBERS: u8 = 64;
 
 /// Builds a value from tagged bytes, and appends its encoding to `out`. Charges the memory of the
 /// value's elements to `budget`.
@@ -57,6 +63,8 @@ struct Frame {
     /// The number of elements that have not been presented yet. For a struct or an enum, 1 until
     /// the last name has been presented.
     remaining: u64,
+    /// The tag that all elements share, in a sequence of [`NUMBERS`].
+    shared_tag: Option<u8>,
 }
 
 impl<'de> Replay<'de> {
@@ -66,7 +74,11 @@ impl<'de> Replay<'de> {
 
     /// Fails if the type requests something other than it did when it was traced.
     fn expect_tag(&mut self, tag: u8) -> Result<(), Stop> {
-        if self.read::<u8>()? == tag { Ok(()) } else { Err(STOP) }
+        if self.next_tag()? == tag { Ok(()) } else { Err(STOP) }
+    }
+
+    fn next_tag(&mut self) -> Result<u8, Stop> {
+        self.frames.last().and_then(|frame| frame.shared_tag).map_or_else(|| self.read(), Ok)
     }
 
     fn charge(&mut self, size: usize) -> Result<(), Stop> {
@@ -82,12 +94,16 @@ impl<'de> Source<'de> for Replay<'de> {
     }
 
     fn open(&mut self, &Request { container, names, .. }: &Request) -> Result<bool, Stop> {
-        self.expect_tag(container as u8)?;
+        let shared_tag = match self.next_tag()? {
+            NUMBERS if container == Container::Seq => Some(self.read()?),
+            tag if tag == container as u8 => None,
+            _ => return Err(STOP),
+        };
         let has_names = matches!(container, Container::Struct | Container::Enum);
         let count = if has_names { 1 } else { self.read()? };
         let is_option = container == Container::Option;
         let remaining = if is_option { 0 } else { count };
-        self.frames.push(Frame { container, names, member: None, remaining });
+        self.frames.push(Frame { container, names, member: None, remaining, shared_tag });
         Ok(!is_option || count > 0)
     }
 
@@ -104,6 +120,25 @@ impl<'de> Source<'de> for Replay<'de> {
         // The elements of a tuple are part of their parent's memory.
         let size = if frame.container == Container::Tuple { 0 } else { size };
         self.charge(size).and(Ok(true))
+    }
+
+    fn take_numbers(&mut self, visitor: TypeId) -> Option<&'de [u8]> {
+        let frame = self.frames.last_mut()?;
+        let tag = frame.shared_tag?;
+        let visitors = [
+            (Scalar::U8, unguarded_visitor::<u8>()),
+            (Scalar::I8, unguarded_visitor::<i8>()),
+            (Scalar::F32, unguarded_visitor::<f32>()),
+            (Scalar::F64, unguarded_visitor::<f64>()),
+        ];
+        let (scalar, _) =
+            visitors.iter().find(|(scalar, id)| *scalar as u8 == tag && *id == Some(visitor))?;
+        let size = usize::try_from(frame.remaining).ok()?.checked_mul(scalar.bulk_width()?)?;
+        let (bytes, remaining) = self.input.remaining.split_at_checked(size)?;
+        self.memory = Some(self.memory?.checked_sub(size)?);
+        self.input.remaining = remaining;
+        frame.remaining = 0;
+        Some(bytes)
     }
 
     fn next_value(&mut self, size: usize) -> Result<(), Stop> {

@@ -3,6 +3,7 @@
 //! The result is bincode in the reader's types, with additions that `replay` needs:
 //!
 //! - Every value starts with a tag, the discriminant of its `Scalar` or `Container`.
+//! - In an unchanged sequence of fixed-width numbers, `NUMBERS` and one tag stand for all tags.
 //! - A variant is the position of its name among the reader's names.
 //! - A field starts with that position plus 1, and 0 ends a struct. Fields stay in the writer's
 //!   order, and missing fields stay absent.
@@ -12,7 +13,7 @@ use serde::Deserialize;
 use super::deserializer::Container;
 use super::kept::{Found, Path};
 use super::mapping::{Action, Mapping, MemberStep, OPAQUE, Step, StepId, StructStep};
-use super::replay::{describe_path, replay};
+use super::replay::{NUMBERS, describe_path, replay};
 use super::scalar::{Scalar, write};
 use super::unknown::{
     AMBIGUOUS, MOVED, NONE, Place, Problem, UNKNOWN_VARIANT, Unknown, UnknownFields,
@@ -149,10 +150,7 @@ impl<'a, 'de> Rewriter<'a, 'de> {
                 }
                 self.value(*child, depth + 1)?;
             }
-            Step::Seq(child) => {
-                let length = self.read()?;
-                self.repeat(Container::Seq, length, &[*child], depth)?;
-            }
+            Step::Seq(child) => self.sequence(*child, depth)?,
             Step::Map(children) => {
                 let length = self.read()?;
                 self.repeat(Container::Map, length, children, depth)?;
@@ -167,6 +165,34 @@ impl<'a, 'de> Rewriter<'a, 'de> {
             Step::Refuse(reason) => return Err(self.refuse(reason)),
         }
         Ok(())
+    }
+
+    fn sequence(&mut self, child: StepId, depth: usize) -> Result<(), CodecFault> {
+        let length = self.read()?;
+        let numbers = match self.steps.get(child) {
+            Some(&Step::Scalar { from, to }) if from == to => {
+                self.take_numbers(from, length, depth).map(|bytes| (from, bytes))
+            }
+            _ => None,
+        };
+        let Some((scalar, bytes)) = numbers else {
+            return self.repeat(Container::Seq, length, &[child], depth);
+        };
+        self.out.extend([NUMBERS, scalar as u8]);
+        write(length, &mut self.out);
+        self.out.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    /// Takes the elements of a sequence at once, if they are fixed-width numbers and visiting each
+    /// of them would succeed.
+    fn take_numbers(&mut self, scalar: Scalar, length: u64, depth: usize) -> Option<&'de [u8]> {
+        let length = usize::try_from(length).ok().filter(|_| depth < 2 * MAX_DEPTH)?;
+        let size = length.checked_mul(scalar.bulk_width()?)?;
+        let (bytes, remaining) = self.input.remaining.split_at_checked(size)?;
+        self.shared.values_left = self.shared.values_left.checked_sub(length)?;
+        self.input.remaining = remaining;
+        Some(bytes)
     }
 
     fn repeat(
@@ -296,7 +322,12 @@ impl<'a, 'de> Rewriter<'a, 'de> {
                 return self.skip(variant.ok_or_else(|| self.malformed())?.node, depth + 1);
             }
             Node::Option(child) => (self.read::<bool>()?.into(), std::slice::from_ref(child)),
-            Node::Seq(child) => (self.read()?, std::slice::from_ref(child)),
+            Node::Seq(child) => {
+                let length = self.read()?;
+                let is_taken = matches!(self.writer.node(*child), Node::Scalar(scalar)
+                    if self.take_numbers(*scalar, length, depth).is_some());
+                (if is_taken { 0 } else { length }, std::slice::from_ref(child))
+            }
             Node::Map(children) => (self.read()?, children),
             Node::Tuple(children) => (1, children),
         };

@@ -92,6 +92,16 @@ impl Scalar {
         matches!(self, Self::Str | Self::Bytes)
     }
 
+    /// Returns the width in bytes of a number whose sequences are copied in bulk.
+    pub(super) fn bulk_width(self) -> Option<usize> {
+        match self {
+            Self::U8 | Self::I8 => Some(1),
+            Self::F32 => Some(4),
+            Self::F64 => Some(8),
+            _ => None,
+        }
+    }
+
     pub(super) fn read<'de>(self, input: &mut Reader<'de>) -> Result<Value<'de>, ReadError> {
         Ok(match self {
             Self::Unit => Value::Unit,

@@ -14,7 +14,7 @@ use serde::ser::{
 use super::scalar::Scalar;
 use super::{Layout, MAX_DEPTH, Member, Node, NodeId, ROOT};
 use crate::codec::CodecFault;
-use crate::codec::bincode::{MAX_BYTES, WriteError, Writer};
+use crate::codec::bincode::{MAX_BYTES, WriteError, Writer, bulk};
 
 /// The state of writing one value.
 pub(super) struct Walker<'a> {
@@ -382,6 +382,24 @@ impl<'w, 'a> Serializer for Place<'w, 'a> {
         self.walker.writer.write_length(length)?;
         let id = self.match_layout(|node| if let Node::Seq(id) = node { Some(*id) } else { None });
         Ok(Parts { announced: length, ..self.open_repeated(id.map(|id| [id; 2]))? })
+    }
+
+    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, items: I) -> Result<Digest, WriteError> {
+        let mut items = items.into_iter();
+        let length = bulk::exact_length(items.size_hint());
+        let mut parts = self.serialize_seq(length)?;
+        let bulk_length = length.filter(|_| !parts.walker.wants_digest).unwrap_or(0);
+        let width = parts.walker.writer.bulk_width(typeid::of::<I::Item>(), bulk_length);
+        while let Some(item) = items.next() {
+            SerializeSeq::serialize_element(&mut parts, &item)?;
+            // The other numbers agree or disagree with the layout as the first one does.
+            if let Some(width) = width {
+                parts.walker.writer.write_bulk(items, bulk_length - 1, width)?;
+                parts.written = bulk_length;
+                break;
+            }
+        }
+        Ok(parts.close())
     }
 
     fn serialize_map(mut self, length: Option<usize>) -> Result<Entries<'w, 'a>, WriteError> {

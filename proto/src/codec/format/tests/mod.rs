@@ -140,6 +140,7 @@ const AB: Ab = Ab { a: 1, b: 500 };
 mod forecasts;
 mod gaps;
 mod kept;
+mod numbers;
 mod options;
 mod unmatched;
 
