@@ -2,14 +2,14 @@
 //!
 //! With `TELLWIRE_TEST_WRAP_SINK` set, all other tests also run behind a wrapper.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tellwire::codec::encode;
 use tellwire::event::Reason;
 use tellwire::node::{
     Actor, AskError, Context, DeliverError, Directory, InboundTell, Peers, RemoteMessageSink,
-    StartError,
+    StartError, bounded,
 };
 use tellwire::transport::InProcessNetwork;
 use tellwire::{Node, NodeBuilder, RemoteRef, Settings, Terminated, UniqueAddress};
@@ -206,6 +206,78 @@ async fn changed_tells_keep_their_order_under_backpressure() {
     permits.add_permits(1);
     sending.await.unwrap();
     assert!(seen.take(usize::try_from(COUNT).unwrap()).await.into_iter().eq(0..COUNT));
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_tell_of_a_burst_reaches_the_current_registration() {
+    let node = Arc::new(OnceLock::<Node>::new());
+    let (record, mut seen) = collector();
+    let (record_result, mut results) = collector();
+    let own = Arc::downgrade(&node);
+    let (ada, bob) = pair(move |directory, tell| {
+        let node = own.upgrade().unwrap().get().unwrap().clone();
+        let first = tell.decode::<u64>()?;
+        if matches!(first, 2 | 4 | 8) {
+            node.unregister(tell.target).unwrap();
+        }
+        if matches!(first, 0 | 2 | 6 | 8) {
+            let (mailbox, mut inbox) = bounded::<u64>(16);
+            let allowed = if first == 8 { Peers::Nobody } else { Peers::Any };
+            let registration = node.registration(tell.target).accept(mailbox);
+            registration.only_from(allowed).register().unwrap();
+            let record = record.clone();
+            tokio::spawn(async move {
+                while let Some(delivery) = inbox.recv().await {
+                    record((first, delivery.message));
+                }
+            });
+        }
+        let result = directory.deliver(tell);
+        record_result(result.as_ref().err().map(|error| error.reason));
+        result
+    })
+    .await;
+    node.get_or_init(|| ada.clone());
+
+    let target = bob.resolve(ada.path("/user/numbers")).unwrap();
+    for number in 0..10_u64 {
+        target.tell(&number).unwrap();
+    }
+    let reasons = [None, None, Some(Reason::UnknownPath), None, Some(Reason::NotAccepted)];
+    assert_eq!(results.take(10).await, reasons.map(|reason| [reason; 2]).concat());
+    let mut seen = seen.take(6).await;
+    seen.sort_unstable();
+    assert_eq!(seen, [(0, 0), (0, 1), (2, 2), (2, 3), (6, 6), (6, 7)]);
+    assert_eq!(ada.stats().dead_letters_total(), 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn changed_and_unchanged_tells_keep_their_order() {
+    const COUNT: u64 = 10_000;
+    let (ada, bob) = pair(|directory, tell| {
+        let payload = tell.payload.to_vec();
+        let mut tell = tell;
+        if tell.decode::<u64>()? % 3 == 0 {
+            tell.payload = &payload;
+        }
+        directory.deliver(tell)
+    })
+    .await;
+    let (record, mut seen) = collector();
+    let slow = async |record: &mut Record, number: u64, _: &mut Context| {
+        if number % 1000 == 0 {
+            sleep(Duration::from_millis(10)).await;
+        }
+        record(number);
+    };
+    ada.spawn_with("/user/numbers", Box::new(record) as Record, slow).unwrap();
+
+    let numbers = bob.resolve(ada.path("/user/numbers")).unwrap();
+    for number in 0..COUNT {
+        numbers.send(&number).await.unwrap();
+    }
+    assert!(seen.take(usize::try_from(COUNT).unwrap()).await.into_iter().eq(0..COUNT));
+    until_accounted(&bob, &ada).await;
 }
 
 #[tokio::test]

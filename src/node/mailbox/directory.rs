@@ -26,8 +26,8 @@ use crate::path::{ActorPath, PathError};
 /// The registry of a node's local actors, indexed by path.
 ///
 /// The directory is the node's default [`RemoteMessageSink`](crate::node::RemoteMessageSink).
-/// Unless [another sink](crate::node::NodeBuilder::wrap_sink) wraps it, a link remembers the
-/// mailboxes that the directory has found, and delivers to them in batches.
+/// A link remembers the mailboxes that the directory has found, and delivers to them in batches,
+/// unless [another sink](crate::node::NodeBuilder::wrap_sink) wraps the directory.
 #[derive(Debug)]
 pub struct Directory {
     entries: DashMap<Box<str>, DirectoryEntry>,
