@@ -108,6 +108,7 @@ const NODE_LAYERS: &[(&str, u8)] = &[
     ("reach", 18),
     ("restarting", 18),
     ("signals", 18),
+    ("unique_name", 18),
     ("builder", 19),
 ];
 

@@ -88,8 +88,8 @@ pub struct Reply<R> {
 
 /// Keeps an ask open while the handler of a `later` row runs, even if the [`Reply`] is dropped.
 ///
-/// Unless the handler succeeds, dropping the row returns an unanswered ask to the context. An error,
-/// a panic and an interruption then fail the ask as in any other row.
+/// Unless the handler succeeds, dropping the row returns an unanswered ask to the context. An
+/// error, a panic and an interruption then fail the ask as in any other row.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct LaterRow<'a> {
