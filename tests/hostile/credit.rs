@@ -85,8 +85,10 @@ async fn invalid_credit_grants_are_harmless() {
         raw.send(&Control::Credit { grants: vec![grant] }.frame()).await;
         let accounts = vec![((u64::MAX, u64::MAX), grant)];
         raw.send(&Control::Standing { accounts, is_last: true }.frame()).await;
-        let paths = (0..500).map(|number| "/".repeat(number % 20)).collect();
-        raw.send(&Control::Stalled { account: grant.0, paths }.frame()).await;
+        // The second list is the largest that a node sends.
+        for paths in [vec![String::new(); 500], vec!["/".repeat(512); 15]] {
+            raw.send(&Control::Stalled { account: grant.0, paths }.frame()).await;
+        }
     }
     raw.send(&crate::note("still here")).await;
     target.expect_note("still here").await;
