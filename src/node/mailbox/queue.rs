@@ -166,7 +166,17 @@ impl<T> MessageQueue<T> {
         self.encoded.extend_from_slice(other.encoded.get(other.read_offset..).unwrap_or_default());
         self.messages += other.messages;
         self.bytes = self.bytes.saturating_add(other.bytes);
-        self.runs.append(&mut other.runs);
+        // Tells that arrive one by one share a run, which is cheaper to store and to pop.
+        match (self.runs.back_mut(), other.runs.front()) {
+            (
+                Some(Run::Encoded { decoder: last, count, .. }),
+                Some(Run::Encoded { decoder, count: more, .. }),
+            ) if other.runs.len() == 1 && Arc::ptr_eq(last, decoder) => {
+                *count += more;
+                other.runs.clear();
+            }
+            _ => self.runs.append(&mut other.runs),
+        }
         other.reset();
     }
 
