@@ -69,7 +69,8 @@ pub(super) async fn run(seeds: &[String]) -> Result<(), Box<dyn Error>> {
     let seed = seeds.first().cloned().unwrap_or_else(endpoint);
     let node =
         Node::builder("Mixed").listen(endpoint()).allow_plaintext().seeds([seed]).start().await?;
-    let registry = node.actor::<ToRegistry, _>("/user/registry", keep_registry).accept::<ToRegistry>();
+    let registry =
+        node.actor::<ToRegistry, _>("/user/registry", keep_registry).accept::<ToRegistry>();
     let registry = node.resolve(registry.accept::<Terminated>().spawn()?.path())?;
     let mut sessions = HashMap::new();
     println!("{}", node.address());

@@ -67,4 +67,3 @@ impl<M: RemoteMessage> Acceptor for MailboxAcceptor<M> {
         true
     }
 }
-

@@ -52,4 +52,3 @@ impl<M: 'static> LocalRoute<M> {
         Some(Box::new(Self(Box::new(prepare))))
     }
 }
-

@@ -295,4 +295,3 @@ fn reject_undelivered<T>(outcome: &std::thread::Result<()>, delivery: Delivery<T
         Err(_) => Rejected::panicked("the mailbox", delivery.envelope),
     }
 }
-
