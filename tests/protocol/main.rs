@@ -9,9 +9,12 @@ mod address_grammar;
 mod bulk_cost;
 mod codec_conformance;
 mod codec_registry;
+mod conversion_cost;
 mod corpora;
 mod derive;
 mod downing_conformance;
+#[cfg(feature = "entities")]
+mod entity_cost;
 mod group_cost;
 mod literal_cost;
 mod named_crate;

@@ -5,7 +5,7 @@
 
 use std::any::{TypeId, type_name};
 use std::fmt;
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::{Hash, Hasher};
 
 use serde::Serialize;
 use serde::de::value::BorrowedStrDeserializer;
@@ -50,9 +50,20 @@ pub(super) trait Source<'de> {
     /// Returns the name of the next field, or of the variant.
     fn next_name(&mut self) -> Result<Option<&'static str>, Stop>;
 
-    /// Receives the identifier that the type has chosen for the latest name, if it is comparable.
-    /// Aliases have equal identifiers.
-    fn identify(&mut self, _identifier: Option<u64>) -> Result<(), Stop> {
+    /// Like [`scalar`](Self::scalar) for an unsigned integer of at most 64 bits. The result fits
+    /// into registers.
+    fn unsigned(&mut self, scalar: Scalar) -> Option<u64> {
+        self.scalar(scalar).ok()?.to_integer()
+    }
+
+    /// Like [`unsigned`](Self::unsigned), for a signed integer.
+    fn signed(&mut self, scalar: Scalar) -> Option<i64> {
+        self.scalar(scalar).ok()?.to_integer()
+    }
+
+    /// Receives the type and the discriminant of the key that the type has chosen for the latest
+    /// name.
+    fn identify(&mut self, _key_type: &str, _discriminant: u64) -> Result<(), Stop> {
         Ok(())
     }
 
@@ -83,7 +94,7 @@ pub(super) struct Request {
     pub(super) visitor: Option<&'static str>,
 }
 
-/// A type with parts. The discriminant is the tag in the output of `rewrite`.
+/// A type with parts. The discriminant is the tag in a tagged value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Container {
     Option = 32,
@@ -163,6 +174,15 @@ impl<'a, 'de> Erased<'a, 'de> {
 }
 
 macro_rules! integers {
+    ($read:ident: $($method:ident $visit:ident $scalar:ident,)*) => {$(
+        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
+            let number = self.source.$read(Scalar::$scalar).and_then(narrow);
+            visitor.$visit(number.ok_or(STOP)?)
+        }
+    )*};
+}
+
+macro_rules! wide_integers {
     ($($method:ident $visit:ident $scalar:ident,)*) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
             visitor.$visit(self.source.scalar(Scalar::$scalar)?.to_integer().ok_or(STOP)?)
@@ -184,12 +204,15 @@ macro_rules! other_scalars {
 impl<'de> Deserializer<'de> for Erased<'_, 'de> {
     type Error = Stop;
 
-    integers! {
-        deserialize_u8 visit_u8 U8, deserialize_u16 visit_u16 U16, deserialize_u32 visit_u32 U32,
-        deserialize_u64 visit_u64 U64, deserialize_u128 visit_u128 U128,
-        deserialize_i8 visit_i8 I8, deserialize_i16 visit_i16 I16, deserialize_i32 visit_i32 I32,
-        deserialize_i64 visit_i64 I64, deserialize_i128 visit_i128 I128,
+    integers! { unsigned:
+        deserialize_u8 visit_u8 U8, deserialize_u16 visit_u16 U16,
+        deserialize_u32 visit_u32 U32, deserialize_u64 visit_u64 U64,
     }
+    integers! { signed:
+        deserialize_i8 visit_i8 I8, deserialize_i16 visit_i16 I16,
+        deserialize_i32 visit_i32 I32, deserialize_i64 visit_i64 I64,
+    }
+    wide_integers! { deserialize_u128 visit_u128 U128, deserialize_i128 visit_i128 I128, }
     other_scalars! {
         deserialize_bool visit_bool Bool, deserialize_char visit_char Char,
         deserialize_f32 visit_f32 F32, deserialize_f64 visit_f64 F64,
@@ -340,7 +363,9 @@ impl<'de> MapAccess<'de> for Members<'_, 'de> {
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, key: K) -> Result<Option<K::Value>, Stop> {
         let Some(name) = self.0.next_name()? else { return Ok(None) };
         let key = key.deserialize(BorrowedStrDeserializer::<Stop>::new(name))?;
-        self.0.identify(identifier(type_name::<K::Value>(), std::mem::discriminant(&key)))?;
+        let mut discriminant = Discriminant(0);
+        std::mem::discriminant(&key).hash(&mut discriminant);
+        self.0.identify(type_name::<K::Value>(), discriminant.finish())?;
         Ok(Some(key))
     }
 
@@ -387,12 +412,31 @@ impl<'de> VariantAccess<'de> for Erased<'_, 'de> {
     }
 }
 
-/// Returns a comparable form of a key. Only the keys that serde derives are known to be enums with
-/// a variant for each field.
-fn identifier(key_type: &str, discriminant: impl Hash) -> Option<u64> {
-    let mut hasher = DefaultHasher::new();
-    discriminant.hash(&mut hasher);
-    key_type.ends_with("::__Field").then(|| hasher.finish())
+#[inline]
+fn narrow<Wide, Narrow: TryFrom<Wide>>(number: Wide) -> Option<Narrow> {
+    Narrow::try_from(number).ok()
+}
+
+/// A hasher that records the number of an enum's variant, which Rust reveals only through `Hash`.
+struct Discriminant(u64);
+
+impl Hasher for Discriminant {
+    #[inline]
+    fn write(&mut self, bytes: &[u8]) {
+        for byte in bytes {
+            self.0 = self.0.rotate_left(u8::BITS) ^ u64::from(*byte);
+        }
+    }
+
+    #[inline]
+    fn write_usize(&mut self, number: usize) {
+        self.0 ^= number as u64;
+    }
+
+    #[inline]
+    fn finish(&self) -> u64 {
+        self.0
+    }
 }
 
 impl de::Error for Stop {

@@ -18,6 +18,7 @@
 //! | `compare` | Matches the fields and variants of two layouts |
 //! | `mapping` | Turns the comparison into the steps of a conversion |
 //! | `rewrite` | Runs these steps on the writer's bytes, without a Rust type |
+//! | `tagged` | Holds the result of these steps |
 //! | `unknown` | Decides what happens to the members that the reader does not know |
 //! | `replay` | Presents the result to the type, which supplies the defaults of missing fields |
 //! | `kept` | Puts the fields that a state does not know back into its encoding |
@@ -43,6 +44,8 @@
 //!   untyped readers therefore get bytes in the node's own layout. Likewise, `tell_encoded` and
 //!   other untyped sends are described by the type that the node has registered for the wire name.
 //!   A conversion runs on the link's task, even for a large message.
+//! - **Every part passes through the reader's type,** even if its layout is unchanged. A layout
+//!   does not reveal whether a type validates or normalizes its content.
 
 mod check;
 mod compare;
@@ -59,6 +62,7 @@ mod rewrite;
 mod sample;
 mod scalar;
 mod serializer;
+mod tagged;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -141,6 +145,7 @@ impl Layout {
     }
 
     /// The parser and the tracer create only valid IDs.
+    #[inline]
     fn node(&self, id: NodeId) -> &Node {
         self.nodes.get(id).unwrap_or(&UNIT)
     }

@@ -29,6 +29,7 @@ pub(super) enum Goal {
 pub(super) enum Finding {
     Scalar(Scalar),
     Container(Request),
+    /// The key for a name, if keys are comparable. Aliases have equal identifiers.
     Identifier(Option<u64>),
     Missing(Option<&'static str>),
     /// A value on the way has rejected every sample.
@@ -267,8 +268,10 @@ impl Source<'static> for Probe<'_> {
         }
     }
 
-    fn identify(&mut self, identifier: Option<u64>) -> Result<(), Stop> {
+    fn identify(&mut self, key_type: &str, discriminant: u64) -> Result<(), Stop> {
         if self.goal == Goal::Identifier && self.has_arrived() {
+            // Only the keys that serde derives are known to be enums with a variant for each field.
+            let identifier = key_type.ends_with("::__Field").then_some(discriminant);
             return Err(self.finish(Finding::Identifier(identifier)));
         }
         Ok(())

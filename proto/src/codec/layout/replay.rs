@@ -8,31 +8,32 @@ use serde::Deserialize;
 use super::Traced;
 use super::deserializer::{Container, Output, Request, STOP, Source, Stop};
 use super::scalar::{Scalar, Value};
+use super::tagged::{BORROWED, NUMBERS, Tagged};
 use crate::codec::bincode::Reader;
 use crate::codec::bincode::bulk::unguarded_visitor;
 use crate::codec::guard::Budget;
 use crate::codec::{CodecFault, shorten};
 
-/// The tag of a sequence of fixed-width numbers that have no tags of their own.
-pub(super) const NUMBERS: u8 = 64;
-
 /// Builds a value from tagged bytes, and appends its encoding to `out`. Charges the memory of the
 /// value's elements to `budget`.
 pub(super) fn replay(
     traced: &Traced,
-    tagged: &[u8],
+    tagged: &Tagged<'_>,
     budget: &mut Budget,
     out: &mut Vec<u8>,
 ) -> Result<(), CodecFault> {
     let limit = budget.memory;
-    let mut source = Replay { input: Reader::new(tagged), frames: Vec::new(), memory: Some(limit) };
+    let mut source = Replay {
+        input: Reader::new(&tagged.bytes),
+        borrowed: &tagged.borrowed,
+        frames: Vec::new(),
+        memory: Some(limit),
+    };
     let outcome = traced.traceable.run(&mut source, Some(Output { traced, bytes: out }));
     budget.memory = source.memory.ok_or(CodecFault::TooMuchMemory { limit })?;
     let mut path: Vec<&str> = source.frames.iter().filter_map(|frame| frame.member).collect();
     let reason = match outcome {
-        Ok(encoded) if source.frames.is_empty() && source.input.remaining.is_empty() => {
-            return encoded;
-        }
+        Ok(encoded) if source.is_complete() => return encoded,
         Err(Stop { missing_field: Some(field) }) => {
             path.push(field);
             "is missing, and has no default; add `#[serde(default)]` or an alias"
@@ -49,6 +50,8 @@ pub(super) fn describe_path(path: &[&str]) -> String {
 
 struct Replay<'de> {
     input: Reader<'de>,
+    /// The borrowed values that have not been presented yet.
+    borrowed: &'de [(Scalar, Value<'de>)],
     /// The open containers, which stay open after an error.
     frames: Vec<Frame>,
     /// The memory that elements may still take, or `None` once the limit is exceeded.
@@ -68,15 +71,25 @@ struct Frame {
 }
 
 impl<'de> Replay<'de> {
+    fn is_complete(&self) -> bool {
+        self.frames.is_empty() && self.input.remaining.is_empty() && self.borrowed.is_empty()
+    }
+
+    #[inline]
     fn read<T: Deserialize<'de>>(&mut self) -> Result<T, Stop> {
         T::deserialize(&mut self.input).map_err(|_| STOP)
     }
 
-    /// Fails if the type requests something other than it did when it was traced.
-    fn expect_tag(&mut self, tag: u8) -> Result<(), Stop> {
-        if self.next_tag()? == tag { Ok(()) } else { Err(STOP) }
+    fn next_borrowed(&mut self, scalar: Scalar) -> Result<Value<'de>, Stop> {
+        let [(written, value), rest @ ..] = self.borrowed else { return Err(STOP) };
+        if *written != scalar {
+            return Err(STOP);
+        }
+        self.borrowed = rest;
+        Ok(*value)
     }
 
+    #[inline]
     fn next_tag(&mut self) -> Result<u8, Stop> {
         self.frames.last().and_then(|frame| frame.shared_tag).map_or_else(|| self.read(), Ok)
     }
@@ -88,9 +101,14 @@ impl<'de> Replay<'de> {
 }
 
 impl<'de> Source<'de> for Replay<'de> {
+    #[inline(always)]
     fn scalar(&mut self, scalar: Scalar) -> Result<Value<'de>, Stop> {
-        self.expect_tag(scalar as u8)?;
-        scalar.read(&mut self.input).map_err(|_| STOP)
+        match self.next_tag()? {
+            tag if tag == scalar as u8 => scalar.read(&mut self.input).map_err(|_| STOP),
+            BORROWED => self.next_borrowed(scalar),
+            // The type requests something other than it did when it was traced.
+            _ => Err(STOP),
+        }
     }
 
     fn open(&mut self, &Request { container, names, .. }: &Request) -> Result<bool, Stop> {
@@ -149,11 +167,15 @@ impl<'de> Source<'de> for Replay<'de> {
         // A visitor may retry after an error, so the names end instead. `close` then fails.
         let Ok(number) = self.read::<usize>() else { return Ok(None) };
         let frame = self.frames.last_mut().filter(|frame| frame.remaining > 0).ok_or(STOP)?;
-        let is_enum = frame.container == Container::Enum;
-        let position = if is_enum { Some(number) } else { number.checked_sub(1) };
-        let name = position.map(|position| frame.names.get(position).copied().ok_or(STOP));
-        frame.member = name.transpose()?;
-        frame.remaining = u64::from(!is_enum && frame.member.is_some());
-        Ok(frame.member)
+        let is_field = frame.container != Container::Enum;
+        let Some(position) = number.checked_sub(is_field.into()) else {
+            frame.member = None;
+            frame.remaining = 0;
+            return Ok(None);
+        };
+        let name = *frame.names.get(position).ok_or(STOP)?;
+        frame.member = Some(name);
+        frame.remaining = is_field.into();
+        Ok(Some(name))
     }
 }

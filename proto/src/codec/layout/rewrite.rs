@@ -1,20 +1,16 @@
 //! The first half of a conversion, which runs the steps of a mapping on the writer's bytes.
-//!
-//! The result is bincode in the reader's types, with additions that `replay` needs:
-//!
-//! - Every value starts with a tag, the discriminant of its `Scalar` or `Container`.
-//! - In an unchanged sequence of fixed-width numbers, `NUMBERS` and one tag stand for all tags.
-//! - A variant is the position of its name among the reader's names.
-//! - A field starts with that position plus 1, and 0 ends a struct. Fields stay in the writer's
-//!   order, and missing fields stay absent.
+//! The result is a [tagged value](super::tagged).
+
+mod shortcuts;
 
 use serde::Deserialize;
 
 use super::deserializer::Container;
 use super::kept::{Found, Path};
 use super::mapping::{Action, Mapping, MemberStep, OPAQUE, Step, StepId, StructStep};
-use super::replay::{NUMBERS, describe_path, replay};
-use super::scalar::{Scalar, write};
+use super::replay::{describe_path, replay};
+use super::scalar::Scalar;
+use super::tagged::{NUMBERS, Tagged};
 use super::unknown::{
     AMBIGUOUS, MOVED, NONE, Place, Problem, UNKNOWN_VARIANT, Unknown, UnknownFields,
 };
@@ -61,9 +57,12 @@ impl Rewritten {
         out: &mut Vec<u8>,
     ) -> Result<(), CodecFault> {
         let mut rewriter = self.rewriter(&mapping.writer, &mapping.steps, policy, input);
+        rewriter.out = Tagged::for_input(input);
         rewriter.value(0, 0)?;
+        let length = input.len() - rewriter.input.remaining.len();
         *input = rewriter.input.remaining;
         let tagged = rewriter.out;
+        out.reserve(length.min(tagged.size()) + SPARE_BYTES);
         replay(mapping.reader, &tagged, &mut self.budget, out)
     }
 
@@ -105,7 +104,7 @@ impl Rewritten {
             steps,
             policy,
             input,
-            out: Vec::new(),
+            out: Tagged::default(),
             path: Vec::new(),
             structs: Path::new(),
             is_in_key: false,
@@ -119,7 +118,7 @@ struct Rewriter<'a, 'de> {
     steps: &'a [Step],
     policy: Policy,
     input: Reader<'de>,
-    out: Vec<u8>,
+    out: Tagged<'de>,
     /// The fields and variants around the current value.
     path: Vec<&'a str>,
     /// The fields around the current value. There is one for each level of depth, unless the value
@@ -133,12 +132,7 @@ impl<'a, 'de> Rewriter<'a, 'de> {
     fn value(&mut self, id: StepId, depth: usize) -> Result<(), CodecFault> {
         self.visit(depth)?;
         match self.steps.get(id).ok_or_else(|| self.malformed())? {
-            Step::Scalar { from, to } => {
-                let value = from.read(&mut self.input).map_err(|_| self.malformed())?;
-                self.out.push(*to as u8);
-                let misfit = || format!("has a value that does not fit into {}", to.name());
-                to.write(value, &mut self.out).ok_or_else(|| self.refuse(&misfit()))?;
-            }
+            Step::Scalar { from, to } => self.scalar(*from, *to)?,
             Step::Option(child) => {
                 let is_some: bool = self.read()?;
                 self.repeat(Container::Option, is_some.into(), &[*child], depth)?;
@@ -157,14 +151,21 @@ impl<'a, 'de> Rewriter<'a, 'de> {
             }
             Step::Tuple(children) => {
                 self.out.push(Container::Tuple as u8);
-                write(children.len(), &mut self.out);
-                children.iter().try_for_each(|child| self.value(*child, depth + 1))?;
+                self.out.push_number(children.len() as u64);
+                children.iter().try_for_each(|child| self.element(*child, depth + 1))?;
             }
             Step::Struct(step) => self.fields(step, depth)?,
             Step::Enum(variants) => self.variant(variants, depth)?,
             Step::Refuse(reason) => return Err(self.refuse(reason)),
         }
         Ok(())
+    }
+
+    #[inline(never)]
+    fn scalar(&mut self, from: Scalar, to: Scalar) -> Result<(), CodecFault> {
+        let value = from.read(&mut self.input).map_err(|_| self.malformed())?;
+        let misfit = || format!("has a value that does not fit into {}", to.name());
+        self.out.push_scalar(value, from, to).ok_or_else(|| self.refuse(&misfit()))
     }
 
     fn sequence(&mut self, child: StepId, depth: usize) -> Result<(), CodecFault> {
@@ -178,21 +179,12 @@ impl<'a, 'de> Rewriter<'a, 'de> {
         let Some((scalar, bytes)) = numbers else {
             return self.repeat(Container::Seq, length, &[child], depth);
         };
-        self.out.extend([NUMBERS, scalar as u8]);
-        write(length, &mut self.out);
-        self.out.extend_from_slice(bytes);
+        self.out.bytes.extend([NUMBERS, scalar as u8]);
+        self.out.push_number(length);
+        // The spare bytes keep the next tag from doubling the buffer.
+        self.out.bytes.reserve(bytes.len() + SPARE_BYTES);
+        self.out.bytes.extend_from_slice(bytes);
         Ok(())
-    }
-
-    /// Takes the elements of a sequence at once, if they are fixed-width numbers and visiting each
-    /// of them would succeed.
-    fn take_numbers(&mut self, scalar: Scalar, length: u64, depth: usize) -> Option<&'de [u8]> {
-        let length = usize::try_from(length).ok().filter(|_| depth < 2 * MAX_DEPTH)?;
-        let size = length.checked_mul(scalar.bulk_width()?)?;
-        let (bytes, remaining) = self.input.remaining.split_at_checked(size)?;
-        self.shared.values_left = self.shared.values_left.checked_sub(length)?;
-        self.input.remaining = remaining;
-        Some(bytes)
     }
 
     fn repeat(
@@ -203,12 +195,12 @@ impl<'a, 'de> Rewriter<'a, 'de> {
         depth: usize,
     ) -> Result<(), CodecFault> {
         self.out.push(container as u8);
-        write(count, &mut self.out);
+        self.out.push_number(count);
         let was_in_key = self.is_in_key;
         for _ in 0..count {
             for (index, child) in children.iter().enumerate() {
                 self.is_in_key = was_in_key || container == Container::Map && index == 0;
-                self.value(*child, depth + 1)?;
+                self.element(*child, depth + 1)?;
             }
         }
         Ok(())
@@ -218,11 +210,14 @@ impl<'a, 'de> Rewriter<'a, 'de> {
         if !step.is_unit {
             self.out.push(Container::Struct as u8);
         }
-        for (index, field) in step.fields.iter().enumerate() {
+        let mut index = 0;
+        loop {
+            index += self.copy_fields(step.fields.get(index..).unwrap_or_default(), depth + 1);
+            let Some(field) = step.fields.get(index) else { break };
             self.path.push(&field.name);
             match field.action {
                 Action::Read { position, step } => {
-                    write(position + 1, &mut self.out);
+                    self.out.push_field(position);
                     self.structs.push(position);
                     self.value(step, depth + 1)?;
                     self.structs.pop();
@@ -233,6 +228,7 @@ impl<'a, 'de> Rewriter<'a, 'de> {
                 Action::Ambiguous | Action::CatchAll { .. } => return Err(self.refuse(AMBIGUOUS)),
             }
             self.path.pop();
+            index += 1;
         }
         if let (Some(missing), UnknownFields::RefuseAnyDifference) =
             (step.missing.first(), self.policy.unknown)
@@ -280,13 +276,13 @@ impl<'a, 'de> Rewriter<'a, 'de> {
         self.path.push(&variant.name);
         match variant.action {
             Action::Read { position, step } => {
-                write(position, &mut self.out);
-                self.value(step, depth + 1)?;
+                self.out.push_number(position as u64);
+                self.element(step, depth + 1)?;
             }
             Action::CatchAll { position }
                 if self.policy.unknown.may_drop_variant(self.writer.node(variant.node)) =>
             {
-                write(position, &mut self.out);
+                self.out.push_number(position as u64);
                 self.out.push(Scalar::Unit as u8);
                 self.shared.has_dropped = true;
                 self.skip(variant.node, depth + 1)?;
@@ -311,9 +307,7 @@ impl<'a, 'de> Rewriter<'a, 'de> {
         self.visit(depth)?;
         let (count, children): (u64, &[NodeId]) = match self.writer.node(id) {
             Node::Scalar(Scalar::Opaque) => return Err(self.refuse(OPAQUE)),
-            Node::Scalar(scalar) => {
-                return scalar.read(&mut self.input).map(drop).map_err(|_| self.malformed());
-            }
+            Node::Scalar(scalar) => return self.skip_scalar(*scalar),
             Node::Struct(fields) => {
                 return fields.iter().try_for_each(|field| self.skip(field.node, depth + 1));
             }
@@ -337,13 +331,21 @@ impl<'a, 'de> Rewriter<'a, 'de> {
         Ok(())
     }
 
+    fn skip_scalar(&mut self, scalar: Scalar) -> Result<(), CodecFault> {
+        self.input.remaining = scalar.skip(self.input.remaining).ok_or_else(|| self.malformed())?;
+        Ok(())
+    }
+
+    #[inline]
     fn visit(&mut self, depth: usize) -> Result<(), CodecFault> {
         // A variant with fields counts twice here, and once in the guard.
         if depth > 2 * MAX_DEPTH {
             return Err(CodecFault::TooDeep { limit: MAX_DEPTH });
         }
-        let too_many = CodecFault::TooManyElements { limit: self.shared.budget.elements };
-        self.shared.values_left = self.shared.values_left.checked_sub(1).ok_or(too_many)?;
+        let Some(values_left) = self.shared.values_left.checked_sub(1) else {
+            return Err(CodecFault::TooManyElements { limit: self.shared.budget.elements });
+        };
+        self.shared.values_left = values_left;
         Ok(())
     }
 
@@ -356,6 +358,7 @@ impl<'a, 'de> Rewriter<'a, 'de> {
     }
 
     /// Refuses the current field. The path is repeated in full, so that it can be pasted.
+    #[cold]
     fn refuse_field(&self, Problem { reason, remedy }: &Problem) -> CodecFault {
         let path = shorten(self.path.join("."));
         let mut text =
@@ -369,6 +372,7 @@ impl<'a, 'de> Rewriter<'a, 'de> {
         CodecFault::Decode(text)
     }
 
+    #[cold]
     fn refuse(&self, reason: &str) -> CodecFault {
         CodecFault::Decode(shorten(format_args!("{} {reason}", describe_path(&self.path))))
     }
@@ -383,3 +387,5 @@ const MIN_VALUES: usize = 16 * 1024;
 /// A conversion has the decoding budget of an input that much longer: 4 MiB of memory plus 512
 /// bytes for each byte.
 const GROWTH: usize = 8;
+/// The room that a buffer gets beyond its expected content, such as for a few added fields.
+const SPARE_BYTES: usize = 32;

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::bincode::{ReadError, Reader, append};
 
-/// A type without parts. The discriminant is the tag in the output of `rewrite`.
+/// A type without parts. The discriminant is the tag in a tagged value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Scalar {
     Unit,
@@ -102,6 +102,20 @@ impl Scalar {
         }
     }
 
+    /// Returns the input behind a value, or `None` if [`read`](Self::read) would fail.
+    #[inline(always)]
+    pub(super) fn skip(self, input: &[u8]) -> Option<&[u8]> {
+        let mut input = Reader::new(input);
+        let is_valid = if self == Self::Str {
+            let bytes = <&[u8]>::deserialize(&mut input).ok()?;
+            bytes.is_ascii() || std::str::from_utf8(bytes).is_ok()
+        } else {
+            self.read(&mut input).is_ok()
+        };
+        is_valid.then_some(input.remaining)
+    }
+
+    #[inline(always)]
     pub(super) fn read<'de>(self, input: &mut Reader<'de>) -> Result<Value<'de>, ReadError> {
         Ok(match self {
             Self::Unit => Value::Unit,
@@ -157,6 +171,7 @@ impl Scalar {
 
 #[expect(clippy::cast_possible_truncation, reason = "each cast is checked for exactness")]
 impl Value<'_> {
+    #[inline]
     pub(super) fn to_integer<T: TryFrom<u128> + TryFrom<i128>>(self) -> Option<T> {
         match self {
             Self::Unsigned(number) => T::try_from(number).ok(),

@@ -89,6 +89,18 @@ impl<'a> Walker<'a> {
         }
     }
 
+    #[cold]
+    fn disagree_on_scalar(&mut self, expected: &Node, scalar: Scalar) {
+        let cause = match *expected {
+            Node::Scalar(own) if own.is_encoded_like(scalar) || scalar.is_encoded_like(own) => {
+                Cause::Width
+            }
+            Node::Scalar(Scalar::Opaque) => Cause::Opaque,
+            _ => Cause::Kind,
+        };
+        self.disagree(cause, None);
+    }
+
     /// Adds `member` to the path of a disagreement that has replaced the cause `before`.
     #[inline]
     fn extend_path(&mut self, before: Option<Cause>, member: Option<&'static str>) {
@@ -150,16 +162,12 @@ impl<'w, 'a> Place<'w, 'a> {
     /// Returns whether the layout has this scalar. If it has another node, notes a disagreement.
     #[inline]
     fn match_scalar(&mut self, scalar: Scalar) -> bool {
-        match self.expected {
-            Some(Node::Scalar(own)) if *own == scalar => true,
-            Some(Node::Scalar(own))
-                if own.is_encoded_like(scalar) || scalar.is_encoded_like(*own) =>
-            {
-                self.walker.disagree(Cause::Width, None);
-                false
-            }
-            _ => self.match_layout(|_| None::<()>).is_some(),
+        let Some(node) = self.expected else { return false };
+        let is_described = matches!(node, Node::Scalar(own) if *own == scalar);
+        if !is_described {
+            self.walker.disagree_on_scalar(node, scalar);
         }
+        is_described
     }
 
     #[inline]
@@ -171,8 +179,11 @@ impl<'w, 'a> Place<'w, 'a> {
         let is_described = self.match_scalar(scalar);
         let start = self.walker.writer.out.len();
         write(&mut self.walker.writer)?;
+        if !self.walker.wants_digest {
+            return Ok(0);
+        }
         let content = self.walker.writer.out.get(start..).filter(|_| !is_described);
-        Ok(self.walker.digest((scalar as u8, content)))
+        Ok(hash((scalar as u8, content)))
     }
 
     fn open(self, expected: Option<Expected<'a>>) -> Result<Parts<'w, 'a>, WriteError> {
@@ -255,7 +266,9 @@ impl<'a> Parts<'_, 'a> {
         value: &T,
     ) -> Result<(), WriteError> {
         let digest = self.part(field, value)?;
-        self.digest = self.walker.digest((self.digest, field, digest));
+        if self.walker.wants_digest {
+            self.digest = hash((self.digest, field, digest));
+        }
         Ok(())
     }
 
@@ -304,9 +317,18 @@ impl<'a> Parts<'_, 'a> {
 }
 
 /// Returns the member at `index`, if `name` refers to it.
+#[inline]
 fn find<'a>(members: &'a [Member], index: usize, name: &str) -> Option<&'a Member> {
+    let member = members.get(index)?;
+    let is_first_name = member.names.first().is_some_and(|first| first == name);
+    (is_first_name || is_other_name(member, members, name)).then_some(member)
+}
+
+/// Returns whether `name` is an alias of `member`, or a spelling that is no name of any member.
+#[cold]
+fn is_other_name(member: &Member, members: &[Member], name: &str) -> bool {
     let is_taken = || members.iter().any(|member| member.is_named(name));
-    members.get(index).filter(|it| it.is_named(name) || is_spelling_of(it, name) && !is_taken())
+    member.is_named(name) || is_spelling_of(member, name) && !is_taken()
 }
 
 /// Returns whether `name` is a member's name in any of the spellings of `rename_all`, which a type
