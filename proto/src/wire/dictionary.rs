@@ -6,10 +6,10 @@
 //! only the id. The receiver mirrors the table in a [`Dictionary`]. Both tables are bounded,
 //! because a peer controls their contents.
 
-use std::collections::HashMap;
 use std::str;
 use std::sync::Arc;
 
+use super::text_ids::TextIds;
 use super::{BodyReader, DICTIONARY_BYTES, DICTIONARY_ENTRIES, FrameError, TEXT_LIMIT};
 
 /// The id of a string in the dictionary, from 1 to [`DICTIONARY_ENTRIES`].
@@ -122,7 +122,7 @@ impl<'a> Define<'a> {
 /// sends the result.
 #[derive(Debug, Default)]
 pub struct Definitions {
-    ids: HashMap<Arc<str>, TextId>,
+    ids: TextIds,
     texts: Vec<Arc<str>>,
     bytes: usize,
 }
@@ -175,7 +175,7 @@ impl Definitions {
     #[inline]
     #[must_use]
     pub fn find(&self, text: &str) -> Option<TextId> {
-        self.ids.get(text).copied()
+        self.ids.get(text, &self.texts)
     }
 
     /// Returns the definitions in id order, skipping the first `n`.
@@ -354,7 +354,10 @@ mod tests {
             assert_eq!(definitions.intern(&n.to_string()), Some(id(n)));
         }
         assert_eq!(definitions.intern("one more"), None);
-        assert_eq!(definitions.intern("7"), Some(id(7)));
+        for n in 1..=DICTIONARY_ENTRIES {
+            assert_eq!(definitions.intern(&n.to_string()), Some(id(n)));
+            assert_eq!(definitions.find(&format!("/user/session/{n}")), None);
+        }
         assert_eq!(definitions.len(), usize::from(DICTIONARY_ENTRIES));
     }
 

@@ -196,6 +196,7 @@ mod dictionary;
 mod encoder;
 mod header;
 mod plain_tells;
+mod text_ids;
 
 #[doc(hidden)]
 pub use decoder::{FrameDecoder, RawFrame, split_frame};
