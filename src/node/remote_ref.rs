@@ -106,6 +106,14 @@ impl RemoteRef {
         Self { key: Some(key), ..self }
     }
 
+    /// Takes over the dictionary id that a clone of this reference has looked up.
+    #[cfg(feature = "entities")]
+    pub(crate) fn adopt_id(&self, clone: &Self) {
+        if self.id.load(Ordering::Relaxed) == 0 {
+            self.id.store(clone.id.load(Ordering::Relaxed), Ordering::Relaxed);
+        }
+    }
+
     #[cfg(feature = "entities")]
     fn key(&self) -> Option<&str> {
         self.key.as_deref()
@@ -122,7 +130,9 @@ impl RemoteRef {
     pub(crate) fn to_service(core: &Arc<Core>, path: &str, node: &Address) -> Option<Self> {
         let local_path: ActorPath = path.parse().ok()?;
         let (remote_path, peer) = core.locate(local_path.at(node).ok()?).ok()?;
-        Some(Self::new(Arc::clone(core), peer, remote_path).sent_by(&local_path))
+        Some(
+            Self::new(Arc::clone(core), peer, remote_path).sent_by_local(local_path.shared_local()),
+        )
     }
 
     /// Returns the core of the node, for use by services.
@@ -141,7 +151,7 @@ impl RemoteRef {
     /// The receiver can see the sender's path, and a reply to a tell goes to that path.
     #[must_use]
     pub fn sent_by(&self, sender: &ActorPath) -> Self {
-        self.clone().sent_by_local(sender.local().into())
+        self.clone().sent_by_local(sender.shared_local())
     }
 
     /// Like `sent_by`, but takes the local part of the path.

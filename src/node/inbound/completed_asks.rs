@@ -20,9 +20,8 @@ pub(super) struct CompletedAsks {
     /// The frames that the peer's answers have implicitly acknowledged since the last
     /// `take_acknowledged`.
     acknowledged: LaneCounts,
-    /// The most recently resolved manifest id and its codec. The cache helps because consecutive
-    /// replies often have the same type.
-    last_codec: Option<(TextId, Option<&'static CodecEntry>)>,
+    /// The recently resolved manifest ids and their codecs, in the slots that the ids select.
+    codecs: [Option<(TextId, Option<&'static CodecEntry>)>; CODEC_SLOTS],
 }
 
 impl CompletedAsks {
@@ -63,11 +62,12 @@ impl CompletedAsks {
         find: impl FnOnce() -> Option<&'static CodecEntry>,
     ) -> Option<&'static CodecEntry> {
         let TextRef::Id(id) = manifest else { return find() };
-        if let Some((_, codec)) = self.last_codec.filter(|(last, _)| *last == id) {
+        let Some(slot) = self.codecs.get_mut(id.index() % CODEC_SLOTS) else { return find() };
+        if let Some((_, codec)) = slot.filter(|(cached, _)| *cached == id) {
             return codec;
         }
         let codec = find();
-        self.last_codec = Some((id, codec));
+        *slot = Some((id, codec));
         codec
     }
 
@@ -88,6 +88,9 @@ impl Drop for CompletedAsks {
         self.wake();
     }
 }
+
+/// The number of reply types whose codecs are cached.
+const CODEC_SLOTS: usize = 8;
 
 #[cfg(test)]
 mod tests {
@@ -143,11 +146,11 @@ mod tests {
     }
 
     #[test]
-    fn codec_lookup_is_cached_for_consecutive_replies_with_same_id() {
+    fn codec_lookup_is_cached_for_replies_with_same_id() {
         let mut completed = CompletedAsks::default();
         let mut lookups = 0;
-        let [one, two] = [1, 2].map(|id| TextRef::Id(TextId::new(id).unwrap()));
-        for manifest in [one, one, two, two, one, TextRef::Literal("a:b"), one] {
+        let [one, two, nine] = [1, 2, 9].map(|id| TextRef::Id(TextId::new(id).unwrap()));
+        for manifest in [one, one, two, two, one, TextRef::Literal("a:b"), one, nine] {
             completed.codec(manifest, || {
                 lookups += 1;
                 None

@@ -90,13 +90,19 @@ impl CreditTracker {
         Ok(())
     }
 
+    /// Returns whether all counted tells have been settled.
+    #[inline]
+    pub(crate) fn is_settled(&self) -> bool {
+        self.touched.is_empty()
+    }
+
     /// Returns the credit for the counted tells to the peer. `registered` maps an account to its
     /// registration.
     pub(crate) fn settle<'a>(
         &mut self,
         registered: impl Fn(AccountId) -> Option<&'a Arc<RegistrationState>>,
     ) {
-        if self.touched.is_empty() {
+        if self.is_settled() {
             return;
         }
         let mut receiving = self.peer.recv_window();

@@ -7,12 +7,12 @@ use std::time::Duration;
 use crate::address::UniqueAddress;
 use crate::association::LinkId;
 use crate::codec::{CodecRegistry, DecodeError, FRAMED};
-use crate::deterministic::HashMap;
 use crate::event::SchemaMismatch;
 use crate::format::{Described, Description};
 use crate::frame::{FrameFault, deadline, reply_formats, reply_limit, trace};
 use crate::node::core::Core;
 use crate::node::inbound::descriptions::Descriptions;
+use crate::node::inbound::senders::Senders;
 use crate::node::lineage::OWN_PREFIX;
 use crate::node::mailbox::Envelope;
 use crate::node::mailbox::route::{AuthorizedRoute, ConvertingRoute, Route};
@@ -21,7 +21,7 @@ use crate::node::peer::reply_to::{Deadline, ReplyTo};
 use crate::node::peer::{Gate, Peer};
 use crate::path::ActorPath;
 use crate::transport::PeerNames;
-use crate::wire::{Dictionary, TellHeader, TextId, TextRef};
+use crate::wire::{Dictionary, TellHeader, TextRef};
 
 /// The peer at the other end of one link.
 pub(super) struct LinkPeer {
@@ -35,8 +35,7 @@ pub(super) struct LinkPeer {
     /// The strings for which the peer has defined ids on this link.
     pub(super) dictionary: Dictionary,
     pub(super) descriptions: Descriptions,
-    /// A cache of the dictionary entries that have been parsed as sender paths.
-    senders: HashMap<TextId, Arc<ActorPath>>,
+    senders: Senders,
     /// The deadline of the latest ask in the current read. Later asks with the same timeout share
     /// the deadline, which saves a clock read per ask.
     deadline: Option<Deadline>,
@@ -59,7 +58,7 @@ impl LinkPeer {
     ) -> Self {
         let dictionary = Dictionary::new();
         let descriptions = Descriptions::default();
-        let senders = HashMap::default();
+        let senders = Senders::default();
         Self { peer, link, node, names, dictionary, descriptions, senders, deadline: None }
     }
 
@@ -152,14 +151,17 @@ impl LinkPeer {
         }
     }
 
+    #[inline]
+    fn sender(&mut self, text: TextRef<'_>) -> Result<Sender, FrameFault> {
+        match self.senders.get(text) {
+            Some(path) => Ok(Sender { path: Some(Arc::clone(path)), is_own: false }),
+            None => self.parse_sender(text),
+        }
+    }
+
     /// Parses the sender. Only the loopback may name a sender on another node, or mark a message as
     /// its target's own; such a sender from a peer is ignored.
-    fn sender(&mut self, text: TextRef<'_>) -> Result<Sender, FrameFault> {
-        if let TextRef::Id(id) = text {
-            if let Some(path) = self.senders.get(&id) {
-                return Ok(Sender { path: Some(Arc::clone(path)), is_own: false });
-            }
-        }
+    fn parse_sender(&mut self, text: TextRef<'_>) -> Result<Sender, FrameFault> {
         let name = self.dictionary.resolve(text)?;
         let unmarked = name.strip_prefix(OWN_PREFIX).filter(|_| self.link.is_none());
         let is_own = unmarked.is_some();
@@ -170,8 +172,8 @@ impl LinkPeer {
             Some(_) | None => None,
         };
         let path = path.map(Arc::new);
-        if let (TextRef::Id(id), Some(path), false) = (text, &path, is_own) {
-            self.senders.insert(id, Arc::clone(path));
+        if let Some(path) = path.as_ref().filter(|_| !is_own) {
+            self.senders.insert(text, path);
         }
         Ok(Sender { path, is_own })
     }

@@ -14,6 +14,7 @@ mod link_peer;
 pub(crate) mod loopback;
 pub(crate) mod reassembly;
 mod routes;
+mod senders;
 mod sink_types;
 mod tells;
 mod to_sink;
@@ -210,16 +211,6 @@ impl Dispatcher {
             bytes = rest;
         }
         self.finish(gate);
-    }
-
-    /// Evicts the unused routes if no frames arrive, and never completes. A link needs no such
-    /// timer, because its pings cause dispatch turns.
-    pub(crate) async fn tidy_while_idle(&mut self) {
-        while self.tells.routes.needs_tidying() {
-            tokio::time::sleep(routes::IDLE_INTERVAL).await;
-            self.tells.routes.tidy();
-        }
-        std::future::pending().await
     }
 
     /// Returns how many asks were answered since the last call.

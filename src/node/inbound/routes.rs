@@ -322,6 +322,12 @@ impl Routes {
         Some(&self.by_target.get(target)?.last()?.registered)
     }
 
+    /// Returns whether any batch has messages.
+    #[inline]
+    pub(crate) fn has_batches(&self) -> bool {
+        !self.filled.is_empty()
+    }
+
     /// Returns whether the batches have reached their message limit and must be flushed.
     pub(crate) fn is_full(&self) -> bool {
         self.batched >= MAX_BATCHED

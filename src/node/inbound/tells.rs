@@ -266,7 +266,14 @@ impl Tells {
     }
 
     /// Delivers every batch, settles the charges, and reports the rejected tells.
+    #[inline]
     pub(super) fn deliver(&mut self, from: &LinkPeer) {
+        if self.routes.has_batches() || !self.charges.is_settled() {
+            self.deliver_batches(from);
+        }
+    }
+
+    fn deliver_batches(&mut self, from: &LinkPeer) {
         let Self { core, routes, charges, .. } = self;
         let mut rejected = Vec::new();
         for (account, tells) in routes.counts() {

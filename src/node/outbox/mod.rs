@@ -73,8 +73,9 @@ pub(crate) struct Outbox {
     settings: OutboxSettings,
     /// Wakes senders that are waiting for capacity.
     capacity_available: Notify,
-    /// Wakes the association's driver when frames are queued and no link is active.
-    demand: Notify,
+    /// Wakes the association's driver, or the loopback, when frames are queued and no link is
+    /// active.
+    demand: Cork,
     /// Whether the peer's asks are paused. Written only under the lock.
     is_backed_up: AtomicBool,
 }
@@ -119,7 +120,7 @@ impl Outbox {
             inner: Mutex::default(),
             settings,
             capacity_available: Notify::new(),
-            demand: Notify::new(),
+            demand: Cork::default(),
             is_backed_up: AtomicBool::new(false),
         }
     }
@@ -219,9 +220,10 @@ impl Outbox {
         self.capacity_available.notified()
     }
 
-    /// Waits until a frame is offered while no link is active.
-    pub(crate) fn demand(&self) -> Notified<'_> {
-        self.demand.notified()
+    /// Waits until a frame is offered while no link is active. Only one task may wait. This method
+    /// is cancel safe.
+    pub(crate) fn demand(&self) -> impl Future<Output = ()> + '_ {
+        self.demand.woken()
     }
 
     /// Moves the frames for the next write into `batch`. Returns `false`, without taking any
@@ -347,7 +349,7 @@ impl Outbox {
         let mut inner = self.inner.lock();
         inner.active = None;
         if !inner.is_empty() || inner.flow.held.frames() > 0 {
-            self.demand.notify_one();
+            self.demand.wake();
         }
         if inner.flow.take_credit_wakeup() {
             // No grant can arrive without a link, so wake the senders that are waiting for credit.
@@ -460,7 +462,7 @@ impl Outbox {
     pub(crate) fn close(&self) {
         self.inner.lock().is_closed = true;
         self.capacity_available.notify_waiters();
-        self.demand.notify_one();
+        self.demand.wake();
     }
 
     /// Empties the outbox, and passes each queued tell and reply to `on_undelivered` with its
@@ -615,7 +617,7 @@ impl Outbox {
         drop(inner);
         match writer {
             Some(writer) => writer.wake(),
-            None => self.demand.notify_one(),
+            None => self.demand.wake(),
         }
     }
 

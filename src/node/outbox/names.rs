@@ -53,9 +53,9 @@ pub(super) struct NameTable {
     manifests: HashMap<(TypeId, u16), Option<Name>, BuildHasherDefault<IdHasher>>,
     /// The wire names of the entries in `manifests` that have no id.
     literals: HashMap<(TypeId, u16), String, BuildHasherDefault<IdHasher>>,
-    /// A cache of the most recent lookup in `manifests`, because consecutive messages often have
-    /// the same type.
-    last: Option<((TypeId, u16), TextId)>,
+    /// A cache of the two most recent lookups in `manifests`, the latest first. Consecutive
+    /// messages often have the same type, or alternate between an ask and a reply.
+    recent: [Option<((TypeId, u16), TextId)>; 2],
     /// The manifests that belong to built-in services.
     service_manifests: Vec<TextId>,
     /// Whether any target has found no room in the dictionary.
@@ -102,7 +102,7 @@ impl NameTable {
 
     /// Records that a manifest belongs to a built-in service.
     pub(super) fn mark_service_manifest(&mut self, name: WireName) {
-        if let Ok(TextRef::Id(id)) = self.find_manifest(name) {
+        if let Ok(TextRef::Id(id)) = self.manifest(name) {
             self.service_manifests
                 .extend(Some(id).filter(|id| !self.service_manifests.contains(id)));
         }
@@ -142,16 +142,20 @@ impl NameTable {
         }
     }
 
-    /// Returns the manifest's id if the manifest matches the most recent lookup.
+    /// Returns the manifest's id if the manifest matches one of the most recent lookups.
     #[inline]
     pub(super) fn last_manifest(&self, name: WireName) -> Option<TextId> {
-        self.last.filter(|(last, _)| *last == (name.type_id, name.form)).map(|(_, id)| id)
+        match &self.recent {
+            [Some((key, id)), _] if *key == (name.type_id, name.form) => Some(*id),
+            [_, Some((key, id))] if *key == (name.type_id, name.form) => Some(*id),
+            _ => None,
+        }
     }
 
     fn find_manifest(&mut self, name: WireName) -> Result<TextRef<'_>, OfferError> {
         let key = (name.type_id, name.form);
         if let Some(id) = self.name(name).ok_or(OfferError::TooManyFormats)?.id {
-            self.last = Some((key, id));
+            self.recent = [Some((key, id)), self.recent[0]];
             return Ok(TextRef::Id(id));
         }
         let Descriptor { codec, manifest, .. } = name.descriptor;

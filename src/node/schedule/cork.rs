@@ -22,7 +22,7 @@ use std::task::{Poll, Waker};
 
 use parking_lot::Mutex;
 
-/// The wake-up signal of a link's writer.
+/// The wake-up signal of a link's writer, or of the task that serves an outbox without a link.
 #[derive(Debug, Default)]
 pub(crate) struct Cork {
     is_woken: AtomicBool,
