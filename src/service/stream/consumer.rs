@@ -10,12 +10,13 @@ use futures_core::Stream;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout_at};
 
+use super::formats::Formats;
 use super::pdu::{Batch, End, PullReply, Run, StreamOpened, StreamPdu};
 use super::service::SERVICE_PATH;
 use super::{HEARTBEAT_INTERVAL, IDLE_TIMEOUT, StreamError};
 use crate::codec::{CodecEntry, DecodeError, RemoteMessage, decode_reply};
 use crate::event::Reason;
-use crate::format::{Described, Description};
+use crate::format::{self, Described, Description};
 use crate::node::ask::EncodedReply;
 use crate::node::clock::now;
 use crate::node::core::Core;
@@ -45,6 +46,8 @@ struct Reader {
     codec: Option<&'static CodecEntry>,
     /// The format that the producer has announced for the items.
     description: Option<Arc<Description>>,
+    /// Whether other streams may use `description` too.
+    shares_description: bool,
     offset: usize,
     end: Option<End>,
     /// A value that lives as long as the stream is open.
@@ -148,6 +151,7 @@ impl Reader {
             run: Run::default(),
             codec: None,
             description: None,
+            shares_description: false,
             offset: 0,
             end: None,
             guard: None,
@@ -158,11 +162,7 @@ impl Reader {
     fn poll_available(&mut self, cx: &mut Context<'_>) -> Poll<Result<bool, StreamError>> {
         while self.offset >= self.run.items.0.len() {
             if let Some(run) = self.runs.next() {
-                if run.items.0.is_empty() {
-                    self.description = Some(Arc::new(Description::new(&run.wire_name)));
-                }
-                self.codec = self.producer.service.core().registry.find(&run.wire_name);
-                (self.run, self.offset) = (run, 0);
+                self.begin_run(run);
                 continue;
             }
             match self.end.take() {
@@ -176,6 +176,26 @@ impl Reader {
             (self.runs, self.end) = (batch.runs.into_iter(), batch.end);
         }
         Poll::Ready(Ok(true))
+    }
+
+    fn begin_run(&mut self, run: Run) {
+        let core = self.producer.service.core();
+        if run.items.0.is_empty() {
+            self.description = Some(Formats::of(core).received(&run.wire_name));
+            self.shares_description = true;
+        } else {
+            self.codec = core.registry.find(&run.wire_name);
+            if let Some(shared) = self.description.as_mut().filter(|_| self.shares_description) {
+                // The first item determines how a description is read. Items of another type must
+                // not make that decision for other streams.
+                if format::wire_name(shared.format()) != run.wire_name {
+                    *shared = Arc::new(Description::new(shared.format()));
+                    self.shares_description = false;
+                }
+            }
+        }
+        self.run = run;
+        self.offset = 0;
     }
 
     fn take<T>(&mut self, decode: Decode<T>) -> Result<T, StreamError> {

@@ -41,6 +41,7 @@
 //! producer's node, one at a time, and repeats a request after a link failure.
 
 mod consumer;
+mod formats;
 mod pdu;
 mod producer;
 mod row;

@@ -13,8 +13,10 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+use super::formats::ItemFormat;
 use super::pdu::{Batch, End, PullReply, Run};
 use super::{HEARTBEAT_INTERVAL, IDLE_TIMEOUT, StreamSendError};
+use crate::codec::Bytes;
 use crate::format;
 use crate::node::clock::now;
 use crate::node::peer::Peer;
@@ -118,11 +120,12 @@ impl Producer {
 
     /// Records a wire name that was chosen for the caller, and therefore needs no check. Its
     /// format is announced before the first item.
-    pub(super) fn accept(&self, format: String) {
+    pub(super) fn accept(&self, item: &ItemFormat) {
         let mut buffer = self.buffer.lock();
-        format::wire_name(&format).clone_into(&mut buffer.accepted);
-        let fitted = format::fit(&format, buffer.max_batch).into_owned();
-        buffer.unannounced = Some(fitted).filter(|format| format.contains(['~', '!']));
+        buffer.accepted.clone_from(&item.wire_name);
+        let fitted = format::fit(&item.format, buffer.max_batch);
+        let has_words = fitted.bytes().any(|byte| matches!(byte, b'~' | b'!'));
+        buffer.unannounced = has_words.then(|| fitted.into_owned());
     }
 
     /// Returns whether the caller accepts items with this wire name.
@@ -242,7 +245,8 @@ impl Buffer {
             run.wire_name == wire_name && run.items.0.len() + payload.len() <= run_bytes
         };
         if !self.unsent.back().is_some_and(fits) {
-            self.unsent.push_back((Run { wire_name: wire_name.to_owned(), ..Run::default() }, 0));
+            let items = Bytes(Vec::with_capacity(FIRST_RUN_BYTES));
+            self.unsent.push_back((Run { wire_name: wire_name.to_owned(), items }, 0));
         }
         if let Some((run, items)) = self.unsent.back_mut() {
             let before = run.items.0.len();
@@ -303,6 +307,8 @@ const WINDOW_ITEMS: usize = 1_024;
 const WINDOW_BYTES: usize = 1 << 20;
 /// The size at which a new run starts, in bytes. Batches are split between runs.
 const RUN_BYTES: usize = 32 * 1024;
+/// The initial capacity of a run, in bytes, which saves growing it for a few small items.
+const FIRST_RUN_BYTES: usize = 512;
 /// An upper bound for the encoded size of a batch without its runs, in bytes.
 const BATCH_OVERHEAD: usize = 16;
 /// An upper bound for the encoded size of a run without its wire name and payloads, in bytes.

@@ -5,6 +5,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use super::formats::{Formats, ItemFormat};
 use super::pdu::End;
 use super::producer::Producer;
 use super::{StreamSendError, service};
@@ -20,7 +21,7 @@ use crate::node::{Context, Node, ReplyError, ReplyTo, TellError};
 pub struct StreamSender<T: 'static> {
     encoded: EncodedStreamSender,
     encoding: &'static Encoding<T>,
-    wire_name: String,
+    format: Arc<ItemFormat>,
     scratch: Vec<u8>,
 }
 
@@ -77,17 +78,18 @@ pub fn reply_stream_encoded(
 
 impl<T: RemoteMessage> StreamSender<T> {
     fn open(core: &Core, reply_to: ReplyTo) -> Result<Self, ReplyError> {
-        let encoding = match reply_to.caller().choose::<T>().map_err(TellError::from) {
-            Ok(chosen) => chosen.encoding,
+        let chosen = match reply_to.caller().choose::<T>().map_err(TellError::from) {
+            Ok(chosen) => chosen,
             Err(error) => {
                 reply_to.fail_with(format_args!("cannot stream to the caller: {error}"));
                 return Err(error.into());
             }
         };
-        let wire_name = format!("{}:{}", encoding.codec(), encoding.manifest());
+        let format = Formats::of(core).sent(chosen.wire_name());
         let encoded = EncodedStreamSender::open(core, reply_to)?;
-        encoded.0.accept(encoding.descriptor().sent_format());
-        Ok(Self { encoded, encoding, wire_name, scratch: Vec::new() })
+        encoded.0.accept(&format);
+        let scratch = Vec::with_capacity(USUAL_ITEM_BYTES);
+        Ok(Self { encoded, encoding: chosen.encoding, format, scratch })
     }
 
     /// Returns a second sender. The stream is aborted only when both have been dropped.
@@ -111,7 +113,7 @@ impl<T: RemoteMessage> StreamSender<T> {
         self.scratch.clear();
         self.encoding.encode_sent(item, &mut self.scratch).map_err(TellError::from)?;
         loop {
-            match self.encoded.try_send(&self.wire_name, &self.scratch) {
+            match self.encoded.try_send(&self.format.wire_name, &self.scratch) {
                 #[cfg(feature = "entities")]
                 Err(StreamSendError::Full) if self.encoded.0.waits_for_calling_handler() => {
                     return Err(StreamSendError::Uncommitted);
@@ -210,8 +212,10 @@ impl Drop for EncodedStreamSender {
     }
 }
 
-debug_by!(StreamSender<T>, |sender| sender.wire_name);
+debug_by!(StreamSender<T>, |sender| sender.format.wire_name);
 debug_by!(EncodedStreamSender, |sender| is_closed: sender.is_closed());
 
+/// The initial capacity of the buffer in which items are encoded, in bytes.
+const USUAL_ITEM_BYTES: usize = 256;
 /// The maximum length of an error message, which fits into the smallest `inbound.max_message`.
 const MAX_ERROR_BYTES: usize = 1_000;
