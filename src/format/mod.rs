@@ -24,7 +24,7 @@ pub(crate) use self::dropped::{MessageCheck, check_decoding, decode_message};
 pub(crate) use self::interned::{Interned, Supplier};
 pub(crate) use self::reply::decode_success;
 #[cfg(feature = "entities")]
-pub(crate) use self::state::{State, check_encoded, decode_state, encode_state};
+pub(crate) use self::state::{State, StateWriter, check_encoded, decode_state, encode_state};
 pub(crate) use crate::codec::format::{Conversion, Descriptor, KeptFields, LocalTypes, Usage};
 use crate::codec::{CodecRegistry, DecodeError, RemoteMessage, decode_reply, stored_format};
 
@@ -67,9 +67,12 @@ pub(crate) fn with_codec<M: RemoteMessage>(codec: &str) -> String {
 }
 
 /// Like [`with_codec`], but for a value that goes to other nodes instead of a store.
-pub(crate) fn sent_with_codec<M: RemoteMessage>(codec: &str) -> String {
+pub(crate) fn sent_with_codec<M: RemoteMessage>(codec: &str) -> Cow<'static, str> {
     let [.., sent] = spellings::<M>();
-    [codec, ":", sent.split_once(':').unwrap_or_default().1].concat()
+    if sent.strip_prefix(codec).is_some_and(|rest| rest.starts_with(':')) {
+        return sent.into();
+    }
+    [codec, ":", sent.split_once(':').unwrap_or_default().1].concat().into()
 }
 
 /// Returns the format of `M` without the codec and its colon.

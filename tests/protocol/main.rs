@@ -6,6 +6,7 @@
 //! `allocation_counter` crate installs the global allocator of this binary.
 
 mod address_grammar;
+mod ask_cost;
 mod bulk_cost;
 mod codec_conformance;
 mod codec_registry;

@@ -38,8 +38,15 @@ pub(crate) enum TurnError {
 }
 
 enum TurnState {
-    Open(Vec<Effect>),
+    Open(Effects),
     Ended(Result<(), TurnError>),
+}
+
+/// The effects of a turn, in order. Most turns have only a reply, which needs no list.
+#[derive(Default)]
+struct Effects {
+    first: Option<Effect>,
+    later: Vec<Effect>,
 }
 
 type Effect = Box<dyn FnOnce(Result<(), TurnError>) + Send>;
@@ -53,7 +60,7 @@ impl TurnError {
 
 impl Turn {
     pub(crate) fn begin(commit: Commit) -> Arc<Self> {
-        let state = Mutex::new(TurnState::Open(Vec::new()));
+        let state = Mutex::new(TurnState::Open(Effects::default()));
         Arc::new(Self { state, commit, has_answered: AtomicBool::new(false) })
     }
 
@@ -98,18 +105,32 @@ impl Turn {
             TurnState::Open(effects) => std::mem::take(effects),
             TurnState::Ended(_) => return,
         };
-        for effect in effects {
-            effect(Err(error.clone()));
-        }
+        effects.run(&Err(error.clone()));
     }
 
     /// Ends the turn and runs its effects.
     pub(crate) fn end(&self, outcome: &Result<(), TurnError>) {
         let state = std::mem::replace(&mut *self.state.lock(), TurnState::Ended(outcome.clone()));
         if let TurnState::Open(effects) = state {
-            for effect in effects {
-                effect(outcome.clone());
-            }
+            effects.run(outcome);
+        }
+    }
+}
+
+impl Effects {
+    fn push(&mut self, effect: Effect) {
+        if self.first.is_none() {
+            self.first = Some(effect);
+        } else {
+            self.later.push(effect);
+        }
+    }
+
+    fn run(self, outcome: &Result<(), TurnError>) {
+        let Some(first) = self.first else { return };
+        first(outcome.clone());
+        for effect in self.later {
+            effect(outcome.clone());
         }
     }
 }

@@ -275,7 +275,8 @@ impl KindRegistry {
     /// Starts the task that polls the cluster, unless the task is already running.
     fn start_polling(self: &Arc<Self>, core: &Arc<Core>) {
         self.states.ensure_started(core);
-        if !self.is_polling.swap(true, Ordering::AcqRel) {
+        if !self.is_polling.load(Ordering::Acquire) && !self.is_polling.swap(true, Ordering::AcqRel)
+        {
             // The gap since the last confirmation is not a pause: no task was polling, and this
             // node had no shards that other members could have taken over.
             self.membership.confirm();

@@ -253,7 +253,7 @@ impl Inspector {
         // `shown` lacks the fields that this build does not know.
         let fields = match (&loaded, &self.runtime.factory.codec) {
             (Ok(actor), Some(codec)) if actor.kept().is_some() => {
-                let complete = (codec.encode_stored)(actor, &self.core).ok();
+                let complete = codec.to_stored(actor, &self.core).ok();
                 complete.and_then(|state| by_name(&state.wire_name, &state.payload))
             }
             (Ok(_), _) => by_name(&shown.format, &shown.bytes.0),

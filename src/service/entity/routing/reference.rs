@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::time::{timeout, timeout_at};
 
 use super::router::Router;
-use super::routing_table::{HostRoute, RoutingTable};
+use super::routing_table::{HostRoute, KeyRoute, RoutingTable};
 use crate::address::Address;
 use crate::backoff::Backoff;
 use crate::codec::RemoteMessage;
@@ -102,7 +102,7 @@ pub struct EntityRef {
     /// The host that forwards all messages, if the reference is used by a client.
     pub(super) via: Option<Arc<RemoteRef>>,
     /// The cached route to the most recently used owner.
-    cached_route: Mutex<Option<(Arc<HostRoute>, Arc<RemoteRef>)>>,
+    cached_route: Mutex<Option<KeyRoute>>,
 }
 
 impl EntityRef {
@@ -114,7 +114,8 @@ impl EntityRef {
     ) -> Self {
         let core = Arc::clone(core);
         let cached_route = Mutex::default();
-        let name = name.into();
+        let known = router.as_ref().map(|router| &router.name).filter(|known| ***known == *name);
+        let name = known.map_or_else(|| name.into(), Arc::clone);
         let key = key.into();
         Self {
             core,
@@ -396,10 +397,19 @@ impl EntityRef {
         let mut backoff = Backoff::new(MIN_RETRY_DELAY, max_delay);
         let mut last_error = None;
         let mut lost = IndeterminateAsk::default();
+        // The whole timeout remains for a first attempt that has a route at once.
+        let mut unspent = Some(wait).filter(|wait| !wait.is_zero());
         loop {
             // Subscribe first, so that no change after the choice of the route is missed.
             let changes = self.router.as_ref().map(|router| router.changes.subscribe());
-            let Some(route) = self.wait_for_route(deadline).await? else {
+            let ready = self.ready_route()?.zip(unspent.take());
+            let (route, remaining) = if let Some((route, unspent)) = ready {
+                (Some(route), unspent)
+            } else {
+                let route = Box::pin(self.wait_for_route(deadline)).await?;
+                (route, deadline.saturating_duration_since(now()))
+            };
+            let Some(route) = route else {
                 return Err(lost.or(last_error.map_or_else(|| self.no_owner(), RouteAskError::Ask)));
             };
             // A queued ask cannot be withdrawn, and would reach the next process at that address.
@@ -408,7 +418,6 @@ impl EntityRef {
                 Box::pin(self.wait_for_link(&route, deadline)).await;
                 continue;
             }
-            let remaining = deadline.saturating_duration_since(now());
             let answer = tokio::select! { biased;
                 answer = message.ask(&route, remaining) => answer,
                 // The entity has a new owner, and the old owner will never fail the ask.
@@ -490,29 +499,38 @@ impl EntityRef {
         &self,
         deadline: Instant,
     ) -> Result<Option<Arc<RemoteRef>>, RouteAskError> {
-        if let Some(via) = &self.via {
-            check_key(&self.key)?;
-            return Ok(Some(Arc::clone(via)).filter(|_| now() < deadline));
+        if self.via.is_some() {
+            return Ok(self.ready_route()?.filter(|_| now() < deadline));
         }
-        let router = self.known_router()?;
-        let mut changes = router.changes.subscribe();
+        let mut changes = self.known_router()?.changes.subscribe();
         while now() < deadline && !self.core.tasks.closing.is_cancelled() {
             changes.mark_unchanged();
-            // Earlier buffered tells must be sent first.
-            if self.is_for_reads || !router.pending.contains(&self.key) {
-                let is_caller_entity = HANDLING.try_with(|_| ()).is_ok();
-                let local_route =
-                    || router.local_route(&self.core, &self.key).filter(|_| is_caller_entity);
-                if let Some(route) =
-                    self.current_route().or_else(|| Some(self.route_to(&local_route()?)))
-                {
-                    return Ok(Some(route));
-                }
+            if let Some(route) = self.ready_route()? {
+                return Ok(Some(route));
             }
             let next_poll = now() + POLL_INTERVAL;
             drop(timeout_at(deadline.min(next_poll).into(), changes.changed()).await);
         }
         Ok(None)
+    }
+
+    /// Returns the route that an ask can take now, if any.
+    fn ready_route(&self) -> Result<Option<Arc<RemoteRef>>, RouteError> {
+        if let Some(via) = &self.via {
+            check_key(&self.key)?;
+            return Ok(Some(Arc::clone(via)));
+        }
+        let router = self.known_router()?;
+        // Earlier buffered tells must be sent first.
+        let follows_tells = !self.is_for_reads && router.pending.contains(&self.key);
+        if follows_tells || self.core.tasks.closing.is_cancelled() {
+            return Ok(None);
+        }
+        Ok(self.current_route().or_else(|| {
+            // Only an entity may ask a local shard whose handoff has begun.
+            HANDLING.try_with(|_| ()).ok()?;
+            Some(self.route_to(&router.local_route(&self.core, &self.key)?))
+        }))
     }
 
     /// Dials the target of `route`, and waits until the link is up or the route may have changed.
@@ -559,14 +577,12 @@ impl EntityRef {
 
     fn route_to(&self, owner: &Arc<HostRoute>) -> Arc<RemoteRef> {
         let mut cached = self.cached_route.lock();
-        if let Some((_, route)) =
-            cached.as_ref().filter(|(cached_owner, _)| Arc::ptr_eq(cached_owner, owner))
-        {
-            return Arc::clone(route);
+        if let Some(cached) = cached.as_ref().filter(|cached| Arc::ptr_eq(&cached.host, owner)) {
+            return Arc::clone(&cached.remote);
         }
         let route = owner.remote.clone().with_key(Arc::clone(&self.key));
         let route = Arc::new(self.with_sender(route));
-        *cached = Some((Arc::clone(owner), Arc::clone(&route)));
+        *cached = Some(KeyRoute { host: Arc::clone(owner), remote: Arc::clone(&route) });
         route
     }
 

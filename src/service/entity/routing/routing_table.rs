@@ -85,6 +85,21 @@ impl HostRoute {
     }
 }
 
+/// The route to one entity on a host.
+#[derive(Clone)]
+pub(super) struct KeyRoute {
+    pub(super) host: Arc<HostRoute>,
+    /// A copy of the host's reference, with the entity's key.
+    pub(super) remote: Arc<RemoteRef>,
+}
+
+impl Drop for KeyRoute {
+    fn drop(&mut self) {
+        // The host's reference sends nothing itself, so each copy would look up the path again.
+        self.host.remote.adopt_id(&self.remote);
+    }
+}
+
 #[derive(Debug)]
 struct Host {
     route: Arc<HostRoute>,

@@ -10,12 +10,11 @@ use std::mem;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 
-use super::dispatch::message::{AnyMessage, AnySlot, Slot, reject};
+use super::dispatch::message::{AnyMessage, AnySlot, Slot};
 use super::dispatch::queue::TypedQueue;
 use super::dispatch::shard::Active;
 use super::dispatch::task::Task;
 use super::turns::turn::Ending;
-use crate::event::Reason;
 use crate::format::KeptFields;
 use crate::node::actor::entity::Handled;
 use crate::node::{Actor, Context, Envelope};
@@ -127,23 +126,28 @@ fn spawn<T: Send + 'static, A: Actor<T>>(task: Task, first: Option<&mut dyn AnyS
 }
 
 /// Handles the queued messages of an entity, until the entity is idle or gone.
-async fn run<T: Send + 'static, A: Actor<T>>(mut task: Task, mut slot: Slot<T>) {
-    let mut cx = task.context();
-    while task.next_message(&mut cx, &mut slot).await {
-        let Some(queued) = slot.0.take() else { continue };
-        if let Some(message) = queued.message.into_inner() {
+#[expect(clippy::manual_async_fn, reason = "an `async fn` would hold each argument twice")]
+fn run<T: Send + 'static, A: Actor<T>>(
+    mut task: Task,
+    mut slot: Slot<T>,
+) -> impl Future<Output = ()> {
+    async move {
+        let mut cx = task.context();
+        while task.next_message(&mut cx, &mut slot).await {
+            let Some((message, envelope)) = slot.take_converted() else {
+                tokio::task::consume_budget().await;
+                continue;
+            };
             let Some(mut turn) = task.begin_turn(None) else { continue };
             let handled = {
                 let actor = turn.cached.actor.get_mut::<A>();
-                task.run_handler(pin!(cx.handle(actor, Some(message), queued.envelope))).await
+                task.run_handler(pin!(cx.handle(actor, Some(message), envelope))).await
             };
             if let Ending::Waiting(end) = task.end_turn(&mut cx, turn, handled) {
                 end.await;
             }
-        } else {
-            reject(queued.envelope, Reason::Panicked);
+            tokio::task::consume_budget().await;
         }
-        tokio::task::consume_budget().await;
     }
 }
 

@@ -55,8 +55,7 @@ impl EntityRuntime {
         let converted: Vec<_> = if let Some((convert, wanted)) = codec.convert.as_ref().zip(wanted)
         {
             let stored = states.iter().map(|state| Payload::clone(state).into()).collect();
-            let encode =
-                |actor: Loaded| Some((codec.encode_stored)(&actor.ok()?, core).ok()?.into());
+            let encode = |actor: Loaded| Some(codec.to_stored(&actor.ok()?, core).ok()?.into());
             convert(core, stored, wanted).await.into_iter().map(encode).collect()
         } else {
             states.iter().map(|state| (codec.transcode)(core, state, accepted)).collect()

@@ -10,7 +10,7 @@ use super::turns::indexes::Index;
 use super::{ActorVtable, AnyActor, BoxFuture};
 use crate::codec::Encoding;
 use crate::codec::{CodecError, CodecFault, DecodeError, RemoteMessage, name_unreadable_field};
-use crate::format::{self, KeptFields, State, Usage};
+use crate::format::{self, KeptFields, State, StateWriter, Usage};
 use crate::node::core::Core;
 use crate::node::stateful::{Stateful, StatefulFn};
 use crate::node::{Actor, Encoded, EntityId, RemoteRef, TellError};
@@ -110,14 +110,15 @@ pub(crate) type StopFn = Box<dyn Fn(AnyActor) -> BoxFuture<'static, ()> + Send +
 pub(crate) struct StateCodec {
     pub(crate) pack: Box<Pack>,
     pub(crate) unpack: Box<Unpack>,
-    /// Encodes a state for a store, in this node's own version and format.
+    /// Encodes a state for a store, in this node's own version and format. The last argument
+    /// receives the result, and must be empty.
     ///
     /// The wire name is a [stored format](crate::format), which `unpack` also accepts, but which
     /// must not be sent to a peer.
     pub(crate) encode_stored: Box<EncodeStored>,
     /// Fails if `unpack` would fail on the result of `encode_stored`. The last argument is the
     /// state that was encoded.
-    pub(crate) check_stored: fn(&Core, &Encoded, &dyn Any) -> Result<(), DecodeError>,
+    pub(crate) check_stored: Box<CheckStored>,
     /// Replaces the state of an actor with an earlier state, and keeps the rest of the actor.
     pub(crate) restore: Box<Restore>,
     /// Present if the state implements `Clone`.
@@ -172,10 +173,17 @@ impl<A: 'static, S: Clone + Send + 'static> Cloner for StateField<A, S> {
 type StateOf = dyn (Fn(&AnyActor) -> &dyn Any) + Send + Sync;
 type Pack = dyn Fn(&AnyActor, &RemoteRef) -> Result<Encoded, TellError> + Send + Sync;
 type Unpack = dyn Fn(&Core, &Encoded) -> Result<AnyActor, DecodeError> + Send + Sync;
-type EncodeStored = dyn Fn(&AnyActor, &Core) -> Result<Encoded, CodecError> + Send + Sync;
+type EncodeStored = dyn Fn(&AnyActor, &Core, &mut Encoded) -> Result<(), CodecError> + Send + Sync;
+type CheckStored = dyn Fn(&Core, &Encoded, &dyn Any) -> Result<(), DecodeError> + Send + Sync;
 type Restore = dyn Fn(&mut AnyActor, &Core, &Encoded) -> Result<(), DecodeError> + Send + Sync;
 
 impl StateCodec {
+    /// Returns the result of [`encode_stored`](Self::encode_stored).
+    pub(crate) fn to_stored(&self, actor: &AnyActor, core: &Core) -> Result<Encoded, CodecError> {
+        let mut state = Encoded { wire_name: String::new(), payload: Vec::new() };
+        (self.encode_stored)(actor, core, &mut state).map(|()| state)
+    }
+
     /// Like [`new`](Self::new), for a state that a kind without a store can clone for a rollback.
     pub(crate) fn cloning<S: RemoteMessage + Clone, A: Send + 'static>(
         new: impl Fn(S) -> A + Send + Sync + 'static,
@@ -201,6 +209,8 @@ impl StateCodec {
             );
             decoded.map(|decoded| decoded.value)
         };
+        let writer = Arc::new(StateWriter::default());
+        let checker = Arc::clone(&writer);
         Self {
             pack: Box::new(move |actor, to| {
                 with_kept(to.encode_value(state(actor.get()))?, actor)
@@ -211,12 +221,13 @@ impl StateCodec {
                     format::decode_state::<S>(&core.registry, &stored.wire_name, &stored.payload)?;
                 Ok(AnyActor::new(new(value)).keeping(kept))
             }),
-            encode_stored: Box::new(move |actor, core| {
-                let encoded = core.encode_stored(state(actor.get()))?;
-                let (wire_name, payload) = format::encode_state::<S>(encoded, actor.kept())?;
-                Ok(Encoded { wire_name, payload })
+            encode_stored: Box::new(move |actor, core, out| {
+                let Encoded { wire_name, payload } = out;
+                writer.write(&core.registry, state(actor.get()), actor.kept(), wire_name, payload)
             }),
-            check_stored: check_stored::<S>,
+            check_stored: Box::new(move |core, encoded, state| {
+                check_stored::<S>(&checker, core, encoded, state)
+            }),
             #[cfg(feature = "admin")]
             format: format::of::<S>,
             check_format: crate::format::check_storable::<S>,
@@ -237,13 +248,14 @@ impl StateCodec {
 }
 
 fn check_stored<S: RemoteMessage>(
+    writer: &StateWriter,
     core: &Core,
     encoded: &Encoded,
     state: &dyn Any,
 ) -> Result<(), DecodeError> {
     let Encoded { wire_name, payload } = encoded;
-    let decoded = format::decode_for::<S>(Usage::State, &core.registry, wire_name, payload);
-    decoded.map(drop).map_err(|error| match (error, state.downcast_ref::<S>()) {
+    let checked = writer.check::<S>(&core.registry, wire_name, payload);
+    checked.map_err(|error| match (error, state.downcast_ref::<S>()) {
         (DecodeError::Codec(error), Some(state)) => name_unreadable_field(error, state).into(),
         (error, _) => error,
     })

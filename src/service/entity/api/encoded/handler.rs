@@ -168,9 +168,14 @@ fn state_codec<H: EncodedEntity>(handler: &Arc<H>, initial: &Encoded) -> StateCo
             let state = to_untyped(Usage::State, core, &stored.wire_name, &stored.payload)?;
             Ok(AnyActor::new(Hosted::new(&unpacker, state)))
         }),
-        encode_stored: Box::new(|actor, _| Ok(actor.get::<Hosted<H>>().state.encoded.clone())),
+        encode_stored: Box::new(|actor, _, out| {
+            let state = &actor.get::<Hosted<H>>().state.encoded;
+            out.wire_name.clone_from(&state.wire_name);
+            out.payload.clone_from(&state.payload);
+            Ok(())
+        }),
         // Only the handler knows the type of the state.
-        check_stored: |_, _, _| Ok(()),
+        check_stored: Box::new(|_, _, _| Ok(())),
         #[cfg(feature = "admin")]
         format: || "",
         check_format: || Ok(()),

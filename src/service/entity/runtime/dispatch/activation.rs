@@ -14,6 +14,7 @@ use crate::service::entity::error::report;
 use crate::service::entity::runtime::EntityRuntime;
 use crate::service::entity::runtime::actor::AnyActor;
 use crate::service::entity::runtime::turns::access::Access;
+use crate::service::entity::runtime::turns::snapshot::Snapshot;
 use crate::service::entity::runtime::turns::turn::{Input, TurnEnd};
 use crate::service::entity::storage::persistence::{
     Commit, PersistError, Stored, Version, version_of,
@@ -136,7 +137,7 @@ impl Access {
                 return Ok(base);
             }
             let entries = entries?;
-            let state = state.as_ref();
+            let state = state.as_deref();
             let commit = Commit {
                 base: Some(base),
                 state: Some(state),
@@ -175,13 +176,13 @@ impl EntityRuntime {
         &self,
         core: &Core,
         actor: &AnyActor,
-    ) -> Result<Option<Encoded>, PersistError> {
+    ) -> Result<Option<Snapshot>, PersistError> {
         match &self.factory.codec {
             None if self.store.is_none() => Ok(None),
-            Some(codec) => (codec.encode_stored)(actor, core)
+            Some(codec) => Snapshot::new(|state| (codec.encode_stored)(actor, core, state))
                 .map(Some)
                 .map_err(|error| PersistError::Unencodable(error.to_string())),
-            None => Ok(Some(Encoded { wire_name: String::new(), payload: Vec::new() })),
+            None => Snapshot::new(|_| Ok(())).map(Some),
         }
     }
 

@@ -13,6 +13,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use crate::codec::RemoteMessage;
+use crate::event::Reason;
 use crate::node::core::Core;
 use crate::node::hooks;
 use crate::node::mailbox::sink::DeliverError;
@@ -120,6 +121,17 @@ impl<T: Send + 'static> Slot<T> {
     pub(crate) fn boxing<M: 'static>(wrap: &Wrap<M, T>) -> WrapBoxed<M> {
         let wrap = Arc::clone(wrap);
         Arc::new(move |message| Box::new(Self::new(wrap(message), Envelope::default())))
+    }
+
+    /// Takes the message for its handler. Rejects the message if the application's conversion
+    /// panics.
+    pub(crate) fn take_converted(&mut self) -> Option<(T, Envelope)> {
+        let Delivery { message, envelope, .. } = self.0.take()?;
+        let Some(message) = message.into_inner() else {
+            reject(envelope, Reason::Panicked);
+            return None;
+        };
+        Some((message, envelope))
     }
 
     /// Returns the content of a slot of this type.

@@ -18,6 +18,8 @@ use crate::node::mailbox::paused::Paused;
 pub(crate) trait Queue: Send {
     fn len(&self) -> usize;
     fn is_empty(&self) -> bool;
+    /// Returns whether the queue is like a new queue, which has allocated nothing.
+    fn is_unused(&self) -> bool;
     fn bytes(&self) -> usize;
     fn push_back(&mut self, slot: &mut dyn AnySlot, total: &AtomicUsize);
     fn push_front(&mut self, slot: &mut dyn AnySlot, total: &AtomicUsize);
@@ -58,6 +60,11 @@ impl<T: Send + 'static> Queue for TypedQueue<T> {
 
     fn is_empty(&self) -> bool {
         self.messages.is_empty() && self.paused.is_empty()
+    }
+
+    fn is_unused(&self) -> bool {
+        // A paused message has passed through `messages` too.
+        self.messages.capacity() == 0 && self.changed.is_none()
     }
 
     fn bytes(&self) -> usize {

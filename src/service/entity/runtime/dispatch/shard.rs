@@ -49,6 +49,8 @@ pub(crate) struct Shard {
     /// The number of active entities, each of which has a task.
     pub(crate) tasks: usize,
     pub(crate) rows: HashMap<Arc<str>, Row>,
+    /// The unused row of an entity that has become idle, for the next entity that becomes active.
+    spare: Option<Box<Active>>,
     /// The number of bytes queued for all entities of the node.
     pub(crate) queued_bytes: Arc<AtomicUsize>,
     /// The state of the queue transfer, after the first attempt.
@@ -173,6 +175,7 @@ impl Shard {
             wake: parent.child_token(),
             tasks: 0,
             rows: HashMap::default(),
+            spare: None,
             queued_bytes,
             transfer: None,
             watches: HashMap::default(),
@@ -190,9 +193,10 @@ impl Shard {
     pub(crate) fn activate(
         &mut self,
         key: &Arc<str>,
-        mut active: Box<Active>,
+        new_active: fn() -> Box<Active>,
         begins_turn: bool,
     ) -> (Option<Cached>, bool) {
+        let mut active = self.spare.take().unwrap_or_else(new_active);
         self.tasks += 1;
         if begins_turn {
             active.turn_began = Some(now());
@@ -269,8 +273,8 @@ impl Shard {
         active.is_queue_next = !has_message;
         let must_stop = self.gate.is_closing()
             && cached.as_ref().is_some_and(|cached| factory.stops_before_move(&cached.actor));
-        let step = has_message.then_some(Step::Handle).or_else(|| active.take_wakeup(has_wakeup));
-        if let Some(step) = step.or(must_stop.then_some(Step::Stop)) {
+        let step = if has_message { Some(Step::Handle) } else { active.take_wakeup(has_wakeup) };
+        if let Some(step) = step.or_else(|| must_stop.then_some(Step::Stop)) {
             if !self.backlog_since.is_empty() {
                 self.backlog_since.remove(key);
             }
@@ -291,7 +295,9 @@ impl Shard {
             return Step::Gone;
         };
         let unlisted_since = (!active.is_listed).then_some(now);
-        *row = Row::idle(cached, now - self.created_at);
+        if let Row::Active(active) = mem::replace(row, Row::idle(cached, now - self.created_at)) {
+            self.spare = self.spare.take().or_else(|| active.into_spare());
+        }
         Step::Idle(unlisted_since)
     }
 
@@ -442,12 +448,23 @@ impl Active {
     /// Returns the step for an edit, a stored message or a timer if `has_wakeup` is set. Otherwise
     /// gives up any edit and ticket, whose senders try again later.
     fn take_wakeup(&mut self, has_wakeup: bool) -> Option<Step> {
-        if let Some(edit) = self.edit.take().filter(|_| has_wakeup) {
-            return Some(Step::Edit(edit));
-        } else if let Some(ticket) = self.ticket.take() {
-            return has_wakeup.then_some(Step::Deliver(ticket));
+        if !has_wakeup {
+            self.edit = None;
+            self.ticket = None;
+            return None;
         }
-        has_wakeup.then_some(Step::Tick)
+        let stored = self.edit.take().map(Step::Edit);
+        stored.or_else(|| Some(self.ticket.take().map_or(Step::Tick, Step::Deliver)))
+    }
+
+    /// Returns the row in its initial state, unless the row still holds anything.
+    fn into_spare(mut self: Box<Self>) -> Option<Box<Self>> {
+        let Self { turn_began, parked, ticket, edit, is_queue_next, is_listed, queue } = &mut *self;
+        *turn_began = None;
+        *is_queue_next = false;
+        *is_listed = false;
+        let is_unused = parked.is_none() && ticket.is_none() && edit.is_none() && queue.is_unused();
+        is_unused.then_some(self)
     }
 }
 

@@ -13,12 +13,13 @@ use crate::event::Reason;
 use crate::node::gate::Pass;
 use crate::node::mailbox::paused::must_wait;
 use crate::node::peer::reply_to::shedding::{Shedding, Verdict};
-use crate::node::{Context, Encoded, EntityId};
+use crate::node::{Context, EntityId};
 use crate::service::entity::runtime::EntityRuntime;
 use crate::service::entity::runtime::actor::BoxFuture;
 use crate::service::entity::runtime::factory::Hooks;
 use crate::service::entity::runtime::turns::access::Access;
 use crate::service::entity::runtime::turns::commit::Pipeline;
+use crate::service::entity::runtime::turns::snapshot::Snapshot;
 use crate::service::entity::runtime::turns::timeout::Call;
 use crate::service::entity::storage::collections::RowView;
 use crate::service::entity::storage::persistence::{Cancelled, IndexValues, PersistError};
@@ -32,7 +33,7 @@ pub(crate) struct Task {
     pub(crate) pass: Pass,
     pub(crate) cached: Option<Cached>,
     /// The encoded state of `cached` before the current turn.
-    pub(crate) snapshot: Option<Arc<Encoded>>,
+    pub(crate) snapshot: Option<Snapshot>,
     /// The state before the current turn, in place of `snapshot`, if the kind clones its states.
     pub(crate) clone: Option<Box<dyn Any + Send>>,
     /// The index values of `snapshot`, if this activation has stored or staged them.
@@ -80,8 +81,8 @@ impl Task {
         let core = runtime.core.upgrade()?;
         let runtime = runtime.this.upgrade()?;
         runtime.tasks.fetch_add(1, Ordering::Relaxed);
-        let active = (runtime.factory.vtable.new_active)();
-        let (cached, was_absent) = local.activate(key, active, first.is_some());
+        let new_active = runtime.factory.vtable.new_active;
+        let (cached, was_absent) = local.activate(key, new_active, first.is_some());
         if was_absent {
             runtime.idle.increment();
         }

@@ -166,7 +166,7 @@ impl Access {
         let actor = actor.await.map_err(PersistError::Rejected)?.map_err(|error| {
             PersistError::Rejected(format!("the owner cannot decode the new state: {error}"))
         })?;
-        let state = Some(runtime.encode_state(core, &actor)?.map(Arc::new));
+        let state = Some(runtime.encode_state(core, &actor)?.map(|state| state.share()));
         let entries = runtime.entries_of(&actor, None)?;
         self.check_replacement(entries.as_ref()).await?;
         Ok(Change { state, entries, ..Change::default() })

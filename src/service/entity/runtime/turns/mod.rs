@@ -11,5 +11,6 @@ pub(super) mod forget;
 pub(super) mod growth;
 pub(crate) mod indexes;
 pub(super) mod observers;
+pub(super) mod snapshot;
 pub(super) mod timeout;
 pub(super) mod turn;

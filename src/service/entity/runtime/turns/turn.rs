@@ -126,7 +126,7 @@ impl Task {
             self.clone = catch_unwind(AssertUnwindSafe(|| cloner.save(&cached.actor))).ok();
         } else if self.snapshot.is_none() {
             let state = runtime.encode_state(&self.access.core, &cached.actor);
-            self.snapshot = state.unwrap_or_default().map(Arc::new);
+            self.snapshot = state.unwrap_or_default();
             self.indexed = self.stored_index_values(&cached);
         }
         if let Some(rows) = &self.rows {
@@ -259,12 +259,15 @@ impl Task {
             self.add_state(cached, &mut change, is_required)
                 .map_err(|error| self.report_unstorable(&mut finished, &error))?;
         }
-        let mut writes = consume.unwrap_or_default();
-        let forgotten = forgets.then_some(&self.access.entity);
-        writes.append_effects(effects, forgotten);
-        self.cancelled = self.cancelled.max(writes.cancelled());
+        change.writes = if consume.is_some() || forgets {
+            let mut writes = consume.unwrap_or_default();
+            writes.append_effects(effects, forgets.then_some(&self.access.entity));
+            writes
+        } else {
+            effects
+        };
+        self.cancelled = self.cancelled.max(change.writes.cancelled());
         change.held = finished.held;
-        change.writes = writes;
         change.timers = finished.timers;
         self.stage(Some(cached), change);
         Ok(TurnEnd::Succeeded)
@@ -281,7 +284,7 @@ impl Task {
         let Access { runtime, core, entity, .. } = &self.access;
         let state = runtime.encode_state(core, &cached.actor)?;
         let Some(state) =
-            state.filter(|state| is_required || Some(state) != self.snapshot.as_deref())
+            state.filter(|state| is_required || Some(&**state) != self.snapshot.as_deref())
         else {
             return Ok(());
         };
@@ -294,8 +297,8 @@ impl Task {
         change.entries = runtime.entries_of(&cached.actor, self.indexed.as_deref())?;
         self.check_growth(&cached.actor, &state, change.entries.as_ref())?;
         self.indexed = change.entries.as_ref().map(|entries| Arc::clone(&entries.values));
-        self.snapshot = Some(Arc::new(state));
-        change.state = Some(self.snapshot.clone());
+        change.state = Some(Some(state.share()));
+        self.snapshot = Some(state);
         Ok(())
     }
 
