@@ -17,8 +17,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::StateError;
+use super::buckets::BUCKETS;
 use super::pdu::{Entry, NewValue, SharedEntry, StatePdu, SyncStatus};
-use super::table::{BUCKETS, Difference, Merged, Table};
+use super::table::{Difference, Merged, Table};
 use super::transmit::is_sure_to_fit;
 use crate::address::Address;
 use crate::deterministic::HashMap;
@@ -266,6 +267,7 @@ impl Replicator {
     fn merge(&mut self, now: Moment, entries: Vec<SharedEntry>, steps: &mut Vec<Step>) -> bool {
         let mut rejection = None;
         let mut corrections = Vec::new();
+        steps.reserve(entries.len());
         for SharedEntry(entry) in entries {
             match self.table.merge(now, Arc::clone(&entry)) {
                 Ok(Merged::New) => steps.push(Step::New(entry)),

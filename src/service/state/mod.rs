@@ -29,6 +29,7 @@
 //! ten minutes. New keys are refused only when no tombstone can be evicted.
 
 mod anti_entropy;
+mod buckets;
 mod described;
 mod expired;
 pub(super) mod pdu;
@@ -348,7 +349,8 @@ impl<V: RemoteMessage> State<V> {
             Some(encoding) => {
                 let mut bytes = Vec::new();
                 encode_checked(encoding, value, &mut bytes)?;
-                (encoding.codec(), encoding.manifest(), encoding.descriptor().sent_format(), bytes)
+                let format = encoding.descriptor().sent_format().into();
+                (encoding.codec(), encoding.manifest(), format, bytes)
             }
             None => {
                 let (codec, bytes) = self.core.encode_stored(value)?;
@@ -356,7 +358,9 @@ impl<V: RemoteMessage> State<V> {
             }
         };
         check_round_trip(value, codec, manifest, &bytes)?;
-        let content = Content::Value { wire_name: format!("{codec}:{manifest}"), bytes };
+        let mut wire_name = String::with_capacity(codec.len() + 1 + manifest.len());
+        wire_name.extend([codec, ":", manifest]);
+        let content = Content::Value { wire_name, bytes };
         let format = format::fit(&format, self.core.settings.inbound.max_message);
         let interned = format.contains('~').then(|| Interned::new(&format, Supplier::Member));
         Ok(NewValue { content, format: interned.flatten().map(|interned| interned.format) })

@@ -1,35 +1,45 @@
 //! Shared state table: a node's replica of all states, with the checksums used for anti-entropy.
 //!
 //! The table performs no I/O and reads no clock; the caller passes in the time.
-//!
-//! Each entry has a hash, and a checksum is a sum of such hashes. Two nodes first compare the
-//! checksums of their whole tables, then the checksums of [`BUCKETS`] buckets, and finally the
-//! entry hashes in the buckets that differ. Comparing identical tables therefore costs a single
-//! number, and finding a missed write costs a few kilobytes.
 
+use std::collections::btree_map::Entry as Slot;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::StateError;
+use super::buckets::Buckets;
 use super::expired::ExpiredTombstones;
 use super::pdu::{COUNTER_BITS, Content, Entry, NewValue};
 use crate::deterministic::{HashMap, HashSet};
-use crate::hash::fnv1a;
 use crate::node::clock::Moment;
 use crate::settings::StateSettings;
 
 /// The entries of all states on a node.
 #[derive(Debug)]
 pub(super) struct Table {
-    states: HashMap<String, BTreeMap<String, Arc<Entry>>>,
-    by_hash: BTreeMap<u64, Arc<Entry>>,
-    /// The checksum of each bucket: the wrapping sum of its entry hashes.
-    checksums: Vec<u64>,
+    states: States,
+    index: Index,
+    expired: ExpiredTombstones,
+}
+
+/// The entries by the name of the state, and by key.
+type States = HashMap<String, BTreeMap<String, Hashed>>;
+
+/// An entry with its hash.
+#[derive(Debug)]
+struct Hashed {
+    entry: Arc<Entry>,
+    hash: u64,
+}
+
+/// The data that a table derives from its entries, and the limits of the table.
+#[derive(Debug)]
+struct Index {
+    by_hash: Buckets,
     /// The arrival time and hash of each tombstone, oldest first. Some of these tombstones may have
     /// been overwritten since.
     tombstones: VecDeque<(Instant, u64)>,
-    expired: ExpiredTombstones,
     /// The highest version written or seen, excluding versions far ahead of the clock.
     latest_version: u64,
     bytes: usize,
@@ -59,35 +69,29 @@ pub(super) struct Difference {
 
 impl Table {
     pub(super) fn new(limits: StateSettings) -> Self {
-        Self {
-            states: HashMap::default(),
-            by_hash: BTreeMap::new(),
-            checksums: vec![0; BUCKETS],
-            tombstones: VecDeque::new(),
-            expired: ExpiredTombstones::default(),
-            latest_version: 0,
-            bytes: 0,
-            limits,
-        }
+        let by_hash = Buckets::new();
+        let tombstones = VecDeque::new();
+        let index = Index { by_hash, tombstones, latest_version: 0, bytes: 0, limits };
+        Self { states: HashMap::default(), index, expired: ExpiredTombstones::default() }
     }
 
     pub(super) fn get(&self, state: &str, key: &str) -> Option<&Arc<Entry>> {
-        self.states.get(state)?.get(key)
+        Some(&self.states.get(state)?.get(key)?.entry)
     }
 
     pub(super) fn by_hash(&self, hash: u64) -> Option<&Arc<Entry>> {
-        self.by_hash.get(&hash)
+        self.index.by_hash.get(hash)
     }
 
     /// Returns the entries of a state in key order, including tombstones.
     pub(super) fn entries(&self, state: &str) -> impl Iterator<Item = &Arc<Entry>> {
-        self.states.get(state).into_iter().flat_map(BTreeMap::values)
+        self.states.get(state).into_iter().flat_map(BTreeMap::values).map(|hashed| &hashed.entry)
     }
 
     /// Returns the entries of all states whose names start with `prefix`.
     pub(super) fn entries_with_prefix(&self, prefix: &str) -> impl Iterator<Item = &Arc<Entry>> {
         let states = self.states.iter().filter(move |(name, _)| name.starts_with(prefix));
-        states.flat_map(|(_, entries)| entries.values())
+        states.flat_map(|(_, entries)| entries.values()).map(|hashed| &hashed.entry)
     }
 
     /// Writes an entry at the caller's `version`, or by default at a version higher than the
@@ -102,11 +106,12 @@ impl Table {
     ) -> Result<Arc<Entry>, StateError> {
         let NewValue { content, format } = value.into();
         check_names(state, key)?;
-        let current_version = self.get(state, key).map_or(0, |entry| entry.version);
+        let existing = find(&mut self.states, state, key);
+        let current_version = existing.as_ref().map_or(0, |existing| existing.entry.version);
         let current_version = current_version.max(self.expired.removed_up_to(state, key));
         // Ignore a version that was recorded while the local clock was far ahead.
-        let latest =
-            Some(self.latest_version).filter(|latest| *latest <= version_at(now, MAX_CLOCK_LEAD));
+        let latest = Some(self.index.latest_version)
+            .filter(|latest| *latest <= version_at(now, MAX_CLOCK_LEAD));
         let clock_version = version_at(now, Duration::ZERO).max(latest.unwrap_or(0) + 1);
         let next_version = current_version.checked_add(1).map(|next| next.max(clock_version));
         let version = version.or(next_version).filter(|version| *version > current_version);
@@ -118,7 +123,9 @@ impl Table {
         let state = state.to_owned();
         let key = key.to_owned();
         let entry = Arc::new(Entry { state, key, version, content, format });
-        self.put(now, Arc::clone(&entry))?;
+        if !existing.is_some_and(|existing| self.index.try_replace(now, existing, &entry)) {
+            self.insert(now, Arc::clone(&entry))?;
+        }
         Ok(entry)
     }
 
@@ -126,90 +133,62 @@ impl Table {
     /// break ties between equal versions in the same way.
     pub(super) fn merge(&mut self, now: Moment, entry: Arc<Entry>) -> Result<Merged, StateError> {
         check_names(&entry.state, &entry.key)?;
-        let existing = self.get(&entry.state, &entry.key).cloned();
+        let existing = find(&mut self.states, &entry.state, &entry.key);
+        let current = existing.as_ref().map(|existing| &existing.entry);
         if entry.content == Content::EXPIRED {
-            let is_matching_tombstone = |existing: &Arc<Entry>| {
-                existing.is_tombstone() && existing.version == entry.version
-            };
-            if let Some(tombstone) = existing.filter(is_matching_tombstone) {
+            let is_matching_tombstone =
+                |current: &&Arc<Entry>| current.is_tombstone() && current.version == entry.version;
+            if let Some(tombstone) = current.filter(is_matching_tombstone).cloned() {
                 self.evict(now, &tombstone);
             }
             return Ok(Merged::Known);
         }
-        if existing.is_some_and(|existing| existing.rank() >= entry.rank()) {
+        if current.is_some_and(|current| current.rank() >= entry.rank()) {
             return Ok(Merged::Known);
         }
-        match self.expired.correction(&entry) {
-            Some(correction) => Ok(Merged::Expired(correction)),
-            None => self.put(now, entry).map(|()| Merged::New),
+        if let Some(correction) = self.expired.correction(&entry) {
+            return Ok(Merged::Expired(correction));
         }
+        if !existing.is_some_and(|existing| self.index.try_replace(now, existing, &entry)) {
+            self.insert(now, entry)?;
+        }
+        Ok(Merged::New)
     }
 
-    fn put(&mut self, now: Moment, entry: Arc<Entry>) -> Result<(), StateError> {
-        let size = entry.content.size();
-        let limit = self.limits.max_value;
-        if size > limit {
-            return Err(StateError::TooLarge { size, limit });
-        }
+    /// Stores an entry that has a new key, or that does not fit in the place of its predecessor.
+    fn insert(&mut self, now: Moment, entry: Arc<Entry>) -> Result<(), StateError> {
+        self.index.check_value(&entry)?;
         self.reserve(now, &entry)?;
-        if let Some(existing) = self.get(&entry.state, &entry.key).cloned() {
-            self.remove_entry(&existing);
-        }
-        let max_version = version_at(now, MAX_CLOCK_LEAD);
-        if entry.version <= max_version
-            && (entry.version > self.latest_version || self.latest_version > max_version)
-        {
-            self.latest_version = entry.version;
-        }
-        let hash = entry.hash();
-        self.checksums[bucket_of(hash)] = self.checksums[bucket_of(hash)].wrapping_add(hash);
-        self.bytes += entry.size();
-        self.by_hash.insert(hash, Arc::clone(&entry));
-        if entry.is_tombstone() {
-            self.tombstones.push_back((now.instant, hash));
-            if self.tombstones.len() > 2 * self.by_hash.len() + PRUNE_SLACK {
-                self.tombstones.retain(|(_, hash)| self.by_hash.contains_key(hash));
-            }
-        }
         let state = self.states.entry(entry.state.clone()).or_default();
-        state.insert(entry.key.clone(), entry);
+        match state.entry(entry.key.clone()) {
+            Slot::Occupied(slot) => self.index.replace(now, slot.into_mut(), entry),
+            Slot::Vacant(slot) => _ = slot.insert(self.index.add(now, entry)),
+        }
         Ok(())
     }
 
     /// Evicts the oldest tombstones until `entry` fits. Returns `StateError::Full` if no tombstone
     /// is left to evict.
     fn reserve(&mut self, now: Moment, entry: &Entry) -> Result<(), StateError> {
-        let max_entries = self.limits.max_entries;
-        let max_bytes = self.limits.max_bytes;
-        if self.by_hash.len() < max_entries && self.bytes + entry.size() <= max_bytes {
+        if self.index.check_room(entry, None).is_ok() {
             return Ok(());
         }
         loop {
-            let existing_size = self.get(&entry.state, &entry.key).map(|existing| existing.size());
-            let old_size = existing_size.unwrap_or(0);
-            let full = if existing_size.is_none() && self.by_hash.len() >= max_entries {
-                StateError::Full { setting: "state.max_entries", limit: max_entries }
-            } else if entry.size() > old_size && self.bytes - old_size + entry.size() > max_bytes {
-                StateError::Full { setting: "state.max_bytes", limit: max_bytes }
-            } else {
-                return Ok(());
-            };
-            if !self.evict_oldest(now) {
-                return Err(full);
+            let existing = self.get(&entry.state, &entry.key).map(Arc::as_ref);
+            let room = self.index.check_room(entry, existing);
+            if room.is_ok() || !self.evict_oldest(now) {
+                return room;
             }
         }
     }
 
     fn remove_entry(&mut self, entry: &Entry) {
-        let hash = entry.hash();
-        self.by_hash.remove(&hash);
-        self.checksums[bucket_of(hash)] = self.checksums[bucket_of(hash)].wrapping_sub(hash);
-        self.bytes -= entry.size();
-        if let Some(state) = self.states.get_mut(&entry.state) {
-            state.remove(&entry.key);
-            if state.is_empty() {
-                self.states.remove(&entry.state);
-            }
+        let Some(state) = self.states.get_mut(&entry.state) else { return };
+        if let Some(removed) = state.remove(&entry.key) {
+            self.index.remove(&removed);
+        }
+        if state.is_empty() {
+            self.states.remove(&entry.state);
         }
     }
 
@@ -218,11 +197,11 @@ impl Table {
     /// The timestamp of a tombstone is ignored, because wall clocks may have been wrong at the time
     /// of the removal or may be wrong now.
     pub(super) fn expire_tombstones(&mut self, now: Moment) {
-        let max_age = self.limits.remember_removals;
+        let max_age = self.index.limits.remember_removals;
         let is_old =
             |received_at: Instant| now.instant.saturating_duration_since(received_at) >= max_age;
-        while self.tombstones.front().is_some_and(|(received_at, _)| is_old(*received_at)) {
-            let first = self.tombstones.pop_front().and_then(|(_, hash)| self.by_hash.get(&hash));
+        while self.index.tombstones.front().is_some_and(|(received_at, _)| is_old(*received_at)) {
+            let first = self.index.tombstones.pop_front().and_then(|(_, hash)| self.by_hash(hash));
             if let Some(tombstone) = first.cloned() {
                 self.evict(now, &tombstone);
             }
@@ -232,8 +211,8 @@ impl Table {
 
     /// Evicts the oldest tombstone. Returns `false` if the table has no tombstones.
     fn evict_oldest(&mut self, now: Moment) -> bool {
-        while let Some((_, hash)) = self.tombstones.pop_front() {
-            if let Some(tombstone) = self.by_hash.get(&hash).cloned() {
+        while let Some((_, hash)) = self.index.tombstones.pop_front() {
+            if let Some(tombstone) = self.by_hash(hash).cloned() {
                 self.evict(now, &tombstone);
                 return true;
             }
@@ -248,25 +227,25 @@ impl Table {
 
     /// Returns the number of entries, including tombstones.
     pub(super) fn len(&self) -> usize {
-        self.by_hash.len()
+        self.index.by_hash.len()
     }
 
     /// Returns the checksum of the whole table.
     pub(super) fn checksum(&self) -> u64 {
-        self.checksums.iter().fold(0, |sum, checksum| sum.wrapping_add(*checksum))
+        self.bucket_checksums().iter().fold(0, |sum, checksum| sum.wrapping_add(*checksum))
     }
 
     /// Returns the checksum of each bucket.
     pub(super) fn bucket_checksums(&self) -> &[u64] {
-        &self.checksums
+        self.index.by_hash.checksums()
     }
 
     /// Returns the entry hashes of each bucket whose checksum differs from the remote checksum in
     /// `remote`.
     pub(super) fn differing_buckets(&self, remote: &[u64]) -> Vec<(u8, Vec<u64>)> {
-        let buckets = (0..=u8::MAX).zip(self.checksums.iter().zip(remote));
+        let buckets = (0..=u8::MAX).zip(self.bucket_checksums().iter().zip(remote));
         let differing = buckets.filter(|(_, (local, remote))| local != remote);
-        differing.map(|(bucket, _)| (bucket, self.hashes(bucket).collect())).collect()
+        differing.map(|(bucket, _)| (bucket, self.index.by_hash.hashes(bucket).collect())).collect()
     }
 
     /// Compares a bucket with another node's hashes for the same bucket, and adds the result to
@@ -275,8 +254,8 @@ impl Table {
         let known: HashSet<u64> = remote.iter().copied().collect();
         difference
             .missing_remotely
-            .extend(self.hashes(bucket).filter(|hash| !known.contains(hash)));
-        let is_unknown = |hash: &&u64| !self.by_hash.contains_key(*hash);
+            .extend(self.index.by_hash.hashes(bucket).filter(|hash| !known.contains(hash)));
+        let is_unknown = |hash: &&u64| self.by_hash(**hash).is_none();
         difference.missing_locally.extend(remote.iter().filter(is_unknown));
     }
 
@@ -287,17 +266,72 @@ impl Table {
         let mut bytes = 0;
         while bytes < MAX_BATCH_BYTES {
             let Some(hash) = hashes.pop() else { break };
-            let Some(entry) = self.by_hash.get(&hash) else { continue };
+            let Some(entry) = self.by_hash(hash) else { continue };
             bytes += entry.size();
             batch.push(Arc::clone(entry));
         }
         batch
     }
+}
 
-    fn hashes(&self, bucket: u8) -> impl Iterator<Item = u64> {
-        let first = u64::from(bucket) << BUCKET_SHIFT;
-        let last = first | (u64::MAX >> (u64::BITS - BUCKET_SHIFT));
-        self.by_hash.range(first..=last).map(|(hash, _)| *hash)
+impl Index {
+    /// Replaces `existing` with `entry`. Returns `false` instead if `entry` would exceed a limit.
+    fn try_replace(&mut self, now: Moment, existing: &mut Hashed, entry: &Arc<Entry>) -> bool {
+        let fits = self.check_value(entry).is_ok()
+            && self.check_room(entry, Some(&existing.entry)).is_ok();
+        if fits {
+            self.replace(now, existing, Arc::clone(entry));
+        }
+        fits
+    }
+
+    fn replace(&mut self, now: Moment, existing: &mut Hashed, entry: Arc<Entry>) {
+        self.remove(existing);
+        *existing = self.add(now, entry);
+    }
+
+    fn add(&mut self, now: Moment, entry: Arc<Entry>) -> Hashed {
+        let max_version = version_at(now, MAX_CLOCK_LEAD);
+        if entry.version <= max_version
+            && (entry.version > self.latest_version || self.latest_version > max_version)
+        {
+            self.latest_version = entry.version;
+        }
+        let hash = entry.hash();
+        self.bytes += entry.size();
+        self.by_hash.insert(hash, Arc::clone(&entry));
+        if entry.is_tombstone() {
+            self.tombstones.push_back((now.instant, hash));
+            if self.tombstones.len() > 2 * self.by_hash.len() + PRUNE_SLACK {
+                self.tombstones.retain(|(_, hash)| self.by_hash.get(*hash).is_some());
+            }
+        }
+        Hashed { entry, hash }
+    }
+
+    fn remove(&mut self, removed: &Hashed) {
+        self.by_hash.remove(removed.hash);
+        self.bytes -= removed.entry.size();
+    }
+
+    fn check_value(&self, entry: &Entry) -> Result<(), StateError> {
+        let size = entry.content.size();
+        let limit = self.limits.max_value;
+        if size > limit { Err(StateError::TooLarge { size, limit }) } else { Ok(()) }
+    }
+
+    /// Fails if the table has no room for `entry` in the place of `existing`.
+    fn check_room(&self, entry: &Entry, existing: Option<&Entry>) -> Result<(), StateError> {
+        let max_entries = self.limits.max_entries;
+        let max_bytes = self.limits.max_bytes;
+        let old_size = existing.map_or(0, Entry::size);
+        if existing.is_none() && self.by_hash.len() >= max_entries {
+            Err(StateError::Full { setting: "state.max_entries", limit: max_entries })
+        } else if entry.size() > old_size && self.bytes - old_size + entry.size() > max_bytes {
+            Err(StateError::Full { setting: "state.max_bytes", limit: max_bytes })
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -305,20 +339,6 @@ impl Entry {
     /// Returns the sort key that decides which of two entries for the same key wins.
     fn rank(&self) -> (u64, &Content) {
         (self.version, &self.content)
-    }
-
-    /// Hashes all fields of the entry. The final mixing step distributes the hash over all bits.
-    fn hash(&self) -> u64 {
-        let texts = [self.state.as_bytes(), &[0], self.key.as_bytes(), &[0]];
-        let (wire_name, bytes, at) = match &self.content {
-            Content::Value { wire_name, bytes } => (wire_name.as_str(), bytes.as_slice(), 0),
-            Content::Removed { at } => ("", &[][..], *at),
-        };
-        let numbers = [self.version, at].map(u64::to_le_bytes).into_iter().flatten();
-        let rest = wire_name.bytes().chain([0]).chain(bytes.iter().copied());
-        let hash = fnv1a(texts.into_iter().flatten().copied().chain(numbers).chain(rest));
-        let hash = (hash ^ (hash >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        hash ^ (hash >> 32)
     }
 
     fn is_tombstone(&self) -> bool {
@@ -340,6 +360,10 @@ impl Content {
     }
 }
 
+fn find<'a>(states: &'a mut States, state: &str, key: &str) -> Option<&'a mut Hashed> {
+    states.get_mut(state)?.get_mut(key)
+}
+
 fn check_names(state: &str, key: &str) -> Result<(), StateError> {
     let mut names = [("state", state), ("key", key)].into_iter();
     let invalid = names.find(|(_, text)| text.is_empty() || text.len() > MAX_NAME_BYTES);
@@ -352,13 +376,6 @@ fn version_at(now: Moment, offset: Duration) -> u64 {
     ms.min(u64::MAX >> COUNTER_BITS) << COUNTER_BITS
 }
 
-fn bucket_of(hash: u64) -> usize {
-    (hash >> BUCKET_SHIFT) as usize
-}
-
-/// The number of buckets that are compared separately. This number is part of the wire protocol.
-pub(super) const BUCKETS: usize = 256;
-const BUCKET_SHIFT: u32 = 56;
 /// How far a version may be ahead of the local clock and still advance `latest_version`. The limit
 /// prevents a node whose clock is wrong by years from advancing the versions of all other nodes.
 const MAX_CLOCK_LEAD: Duration = Duration::from_secs(24 * 60 * 60);
@@ -495,7 +512,7 @@ mod tests {
             table.write(at(0), "s", "k", value(text), Some(version)).map(|entry| entry.version)
         };
         assert_eq!(write_at(&mut one, 0, "a"), Err(StateError::Outdated { version: 0 }));
-        assert!(one.by_hash.is_empty());
+        assert_eq!(one.len(), 0);
         assert_eq!((write_at(&mut one, 5, "a"), write_at(&mut other, 5, "b")), (Ok(5), Ok(5)));
         assert_eq!(write_at(&mut one, 5, "c"), Err(StateError::Outdated { version: 5 }));
         assert_eq!(reconcile(&mut one, &mut other), 1);
@@ -521,16 +538,13 @@ mod tests {
         );
         one.expire_tombstones(at(DAY + 1));
         assert!(
-            one.by_hash.is_empty()
-                && one.checksum() == 0
-                && one.bytes == 0
-                && one.states.is_empty()
+            one.len() == 0 && one.checksum() == 0 && one.index.bytes == 0 && one.states.is_empty()
         );
         // The first table to expire the tombstone makes the other tables drop the tombstone and the
         // stale value.
         reconcile(&mut other, &mut one);
         reconcile(&mut disconnected, &mut one);
-        assert!(other.by_hash.is_empty() && disconnected.by_hash.is_empty());
+        assert!(other.len() == 0 && disconnected.len() == 0);
         // Once the expired tombstone is forgotten too, a disconnected member can bring the value
         // back.
         one.expire_tombstones(at(DAY + HOUR));
