@@ -8,15 +8,16 @@
 //! after the machine resumes. The gate therefore also watches the difference between the wall clock
 //! and the monotonic clock. This check is portable, unlike `CLOCK_BOOTTIME`.
 
+use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::task::Poll;
 use std::time::Instant;
 
+use parking_lot::RwLock;
 use tokio::sync::Notify;
 
-use crate::deterministic::{DashMap, HashKeys};
 use crate::node::clock::{now, wall_clock_lead_ms};
 
 /// Decides whether the singletons and entities of a node may be polled.
@@ -33,7 +34,7 @@ pub(crate) struct Gate {
     read_lead_ms: fn() -> i64,
     extended: Notify,
     /// The passes for actors that are about to be spawned, by local path.
-    reserved: DashMap<Box<str>, Pass>,
+    reserved: RwLock<BTreeMap<Box<str>, Pass>>,
 }
 
 /// The permission to pass the gate during one membership of this node. Work from an earlier
@@ -56,7 +57,7 @@ impl Gate {
             clock_lead_ms: AtomicI64::new(read_lead_ms()),
             read_lead_ms,
             extended: Notify::new(),
-            reserved: DashMap::with_hasher_and_shard_amount(HashKeys::default(), 2),
+            reserved: RwLock::default(),
         }
     }
 
@@ -145,15 +146,15 @@ impl Gate {
 
     /// Calls `spawn`, and gives `pass` to a built-in actor that it spawns at the path `local`.
     pub(crate) fn with_reserved<T>(&self, local: &str, pass: Pass, spawn: impl FnOnce() -> T) -> T {
-        self.reserved.insert(local.into(), pass);
+        self.reserved.write().insert(local.into(), pass);
         let spawned = spawn();
-        self.reserved.remove(local);
+        self.reserved.write().remove(local);
         spawned
     }
 
     /// Returns the pass slot for a new actor at the path `local`.
     pub(crate) fn slot_for(&self, local: &str) -> PassSlot {
-        PassSlot(AtomicU64::new(self.reserved.get(local).map_or(0, |pass| pass.0)))
+        PassSlot(AtomicU64::new(self.reserved.read().get(local).map_or(0, |pass| pass.0)))
     }
 
     /// Returns whether the wall clock has moved relative to the monotonic clock. A step of the

@@ -137,8 +137,7 @@ impl<P: ServedBy<A>, A: Send + 'static> ServeBuilder<P, A> {
     /// not started.
     pub fn spawn(self) -> Result<TypedActor<P>, RegisterError> {
         let core = Arc::clone(self.0.core());
-        // A node always has its own peer until the node stops.
-        let peer = core.peer(core.address()).map_err(|_| RegisterError::Stopped)?;
+        let peer = Arc::clone(core.peers.local());
         let local = self.0.spawn()?;
         let reference = TypedRef::new(RemoteRef::new(core, peer, local.path().clone()));
         Ok(TypedActor { local, reference })

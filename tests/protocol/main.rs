@@ -5,6 +5,7 @@
 //! All modules share one linked message registry, so manifests must be unique across them. The
 //! `allocation_counter` crate installs the global allocator of this binary.
 
+mod actor_cost;
 mod address_grammar;
 mod ask_cost;
 mod bulk_cost;
@@ -22,6 +23,7 @@ mod named_crate;
 mod numbers;
 mod path_cost;
 mod sink_cost;
+mod state_cost;
 mod wire_format;
 
 use tellwire::codec::CodecRegistry;

@@ -22,7 +22,9 @@ use crate::path::ActorPath;
 pub struct LocalActor {
     path: ActorPath,
     pub(super) control: Arc<Control>,
-    stopped: CancellationToken,
+    /// A token that is cancelled when the adapted framework actor has stopped, or `None` if there
+    /// is no adapted actor.
+    stopped: Option<CancellationToken>,
     /// A token that is cancelled when the adapted framework actor has started, or `None` if there
     /// is no adapted actor.
     started: Option<CancellationToken>,
@@ -33,6 +35,9 @@ pub(super) struct Control {
     /// Whether a stop is requested, which the task can check without a lock.
     pub(super) is_stop_requested: AtomicBool,
     pub(super) stop_requested: Notify,
+    /// Whether the actor's task has ended.
+    pub(super) has_stopped: AtomicBool,
+    pub(super) stopped: Notify,
     /// Whether the actor stops because it, or the adapted framework actor, has panicked.
     pub(super) has_panicked: AtomicBool,
     /// Whether a piped future is pending, or its output has not been handled.
@@ -50,9 +55,12 @@ pub(super) struct Control {
     pub(super) children: Mutex<Option<Arc<Children>>>,
 }
 
+/// A guard that completes [`LocalActor::stopped`] when dropped.
+pub(super) struct StoppedGuard(pub(super) Arc<Control>);
+
 impl LocalActor {
-    pub(super) fn new(path: ActorPath, control: Arc<Control>, stopped: CancellationToken) -> Self {
-        Self { path, control, stopped, started: None }
+    pub(super) fn new(path: ActorPath, control: Arc<Control>) -> Self {
+        Self { path, control, stopped: None, started: None }
     }
 
     /// Returns the actor's full path, including the node's address.
@@ -75,7 +83,14 @@ impl LocalActor {
     ///
     /// This method is cancel safe.
     pub async fn stopped(&self) {
-        self.stopped.cancelled().await;
+        if let Some(stopped) = &self.stopped {
+            return stopped.cancelled().await;
+        }
+        // The future is created before the check, so that it cannot miss the notification.
+        let stopped = self.control.stopped.notified();
+        if !self.control.has_stopped.load(Ordering::SeqCst) {
+            stopped.await;
+        }
     }
 
     /// Returns the number of the actor's registration.
@@ -176,7 +191,8 @@ impl LocalActor {
 
     /// Returns another handle to the same actor.
     pub(super) fn duplicate(&self) -> Self {
-        Self::new(self.path.clone(), Arc::clone(&self.control), self.stopped.clone())
+        let stopped = self.stopped.clone();
+        Self { stopped, ..Self::new(self.path.clone(), Arc::clone(&self.control)) }
     }
 
     /// Returns another handle to the same actor. The new handle regards the actor as started and as
@@ -187,7 +203,14 @@ impl LocalActor {
         started: CancellationToken,
         stopped: CancellationToken,
     ) -> Self {
-        Self { stopped, started: Some(started), ..self.duplicate() }
+        Self { stopped: Some(stopped), started: Some(started), ..self.duplicate() }
+    }
+}
+
+impl Drop for StoppedGuard {
+    fn drop(&mut self) {
+        self.0.has_stopped.store(true, Ordering::SeqCst);
+        self.0.stopped.notify_waiters();
     }
 }
 

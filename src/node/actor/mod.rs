@@ -31,7 +31,6 @@ use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio_util::sync::CancellationToken;
 
 use self::children::Parent;
 pub use self::context::{Context, ReplyError};
@@ -39,8 +38,8 @@ pub use self::effect_error::EffectError;
 #[cfg(feature = "entities")]
 pub use self::entity::EntityId;
 pub use self::fallible::{Fallible, TryActor};
-use self::handle::Control;
 pub use self::handle::LocalActor;
+use self::handle::{Control, StoppedGuard};
 pub use self::protocol::{
     Accepts, Call, EntityProtocol, HandlesLocal, HasState, LaterRow, Protocol, Reply, Responder,
     SameReply, Served, ServedBy, Streams,
@@ -180,7 +179,8 @@ pub struct ActorBuilder<T, A> {
     path: Result<ActorPath, RegisterError>,
     actor: A,
     inbox: Inbox<T>,
-    mailbox: MailboxSender<T>,
+    /// The sender that all acceptors share.
+    mailbox: Arc<MailboxSender<T>>,
     acceptors: Vec<Box<dyn Acceptor>>,
     decoders: Vec<TimerDecoder<T>>,
     when_full: WhenFull,
@@ -200,7 +200,7 @@ impl<T: Send + 'static, A: Actor<T>> ActorBuilder<T, A> {
             path,
             actor,
             inbox,
-            mailbox,
+            mailbox: Arc::new(mailbox),
             acceptors: Vec::new(),
             decoders: Vec::new(),
             when_full,
@@ -219,16 +219,16 @@ impl<T: Send + 'static, A: Actor<T>> ActorBuilder<T, A> {
     /// Accepts messages of type `M`, with a custom conversion.
     pub(crate) fn accept_as<M: RemoteMessage>(mut self, convert: impl Convert<M, T>) -> Self {
         self.decoders.push(TimerDecoder::new(convert.clone()));
-        self.acceptors.push(inbox_acceptor(self.mailbox.clone(), convert));
+        self.acceptors.push(inbox_acceptor(Arc::clone(&self.mailbox), convert));
         self
     }
 
     /// Adds an acceptor that delivers to the actor's mailbox.
     pub(crate) fn accept_acceptor(
         mut self,
-        make: impl FnOnce(MailboxSender<T>) -> Box<dyn Acceptor>,
+        make: impl FnOnce(Arc<MailboxSender<T>>) -> Box<dyn Acceptor>,
     ) -> Self {
-        self.acceptors.push(make(self.mailbox.clone()));
+        self.acceptors.push(make(Arc::clone(&self.mailbox)));
         self
     }
 
@@ -272,6 +272,8 @@ impl<T: Send + 'static, A: Actor<T>> ActorBuilder<T, A> {
         let control = Arc::new(Control {
             is_stop_requested: AtomicBool::new(false),
             stop_requested: Notify::new(),
+            has_stopped: AtomicBool::new(false),
+            stopped: Notify::new(),
             has_panicked: AtomicBool::new(false),
             has_pipes: AtomicBool::new(false),
             interrupted: above.child_token(),
@@ -281,8 +283,7 @@ impl<T: Send + 'static, A: Actor<T>> ActorBuilder<T, A> {
             accepted: decoders.iter().map(|decoder| decoder.message_type).collect(),
             children: Mutex::new(None),
         });
-        let stopped = CancellationToken::new();
-        let handle = LocalActor::new(path.clone(), Arc::clone(&control), stopped.clone());
+        let handle = LocalActor::new(path.clone(), Arc::clone(&control));
         let mut context = Context::new(Arc::clone(&core), path, handle.registration());
         context.control = Some(Arc::clone(&control));
         context.restart_on = restarts.as_ref().map(|restarts| restarts.on).unwrap_or_default();
@@ -298,9 +299,9 @@ impl<T: Send + 'static, A: Actor<T>> ActorBuilder<T, A> {
             is_handling: false,
             has_failures: false,
             restarts,
+            _stopped: StoppedGuard(Arc::clone(&control)),
             control,
             kinship: parent.as_ref().map(|parent| Box::new(parent.adopt(&handle, predecessor))),
-            _stopped: stopped.drop_guard(),
             life,
         };
         drop(admission);

@@ -6,10 +6,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use tokio_util::sync::DropGuard;
-
 use super::children::Kinship;
-use super::handle::Control;
+use super::handle::{Control, StoppedGuard};
 use super::own::OwnMessage;
 use super::restart::Restarts;
 use super::timers::TimerDecoder;
@@ -44,7 +42,7 @@ pub(super) struct Task<T, A> {
     /// Present if the actor is a child.
     pub(super) kinship: Option<Box<Kinship>>,
     /// Signals `LocalActor::stopped`, regardless of how the task ends.
-    pub(super) _stopped: DropGuard,
+    pub(super) _stopped: StoppedGuard,
     /// Dropped last, so that watchers are notified only after all messages that the actor has sent.
     pub(super) life: Arc<RegistrationGuard>,
 }
@@ -301,14 +299,15 @@ fn ended_incarnation(envelope: &Envelope) -> Option<u64> {
 }
 
 async fn refill_mailbox<T>(inbox: &mut Inbox<T>, control: &Control) -> Refill {
-    // The select is biased, so that a stopped actor takes no more messages.
-    let refilled = track_pending(async {
+    // The select is biased, so that a stopped actor takes no more messages. The future is pinned
+    // here, because `track_pending` would store it twice.
+    let refilled = pin!(async {
         tokio::select! { biased;
             () = control.stop_requested.notified() => true,
             is_open = inbox.refill() => is_open,
         }
     });
-    let (has_waited, is_open) = refilled.await;
+    let (has_waited, is_open) = track_pending(refilled).await;
     if !is_open {
         Refill::Ended
     } else if has_waited {

@@ -11,8 +11,8 @@
 
 use std::collections::VecDeque;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -54,14 +54,17 @@ pub(crate) struct Backlog {
     /// Whether any message is waiting, in which case later messages must also be queued.
     is_waiting: AtomicBool,
     work: Notify,
-    ended: CancellationToken,
-    budget: Arc<TargetWindow>,
+    window: Amount,
+    /// Created on first use, because many actors get no tells from peers.
+    budget: OnceLock<Arc<TargetWindow>>,
 }
 
 #[derive(Default)]
 struct BacklogQueue {
     waiting: VecDeque<BacklogEntry>,
-    has_drain_task: bool,
+    /// Ends the drain task. `None` until the first message is queued.
+    drain_task: Option<CancellationToken>,
+    is_closed: bool,
 }
 
 /// A message in a backlog, with the sending peer and the credit that the message uses.
@@ -94,14 +97,14 @@ impl Backlog {
             queue: Mutex::default(),
             is_waiting: AtomicBool::new(false),
             work: Notify::new(),
-            ended: CancellationToken::new(),
-            budget: TargetWindow::new(window),
+            window,
+            budget: OnceLock::new(),
         }
     }
 
     /// Returns the budget that all senders to this registration share.
     pub(crate) fn budget(&self) -> &Arc<TargetWindow> {
-        &self.budget
+        self.budget.get_or_init(|| TargetWindow::new(self.window))
     }
 
     /// Returns whether a new message must be queued behind earlier messages.
@@ -115,12 +118,13 @@ impl Backlog {
     /// Appends a message, or returns the message as an error if the registration has ended.
     pub(crate) fn push(&self, entry: BacklogEntry) -> Result<DrainTask, BacklogEntry> {
         let mut queue = self.queue.lock();
-        if self.ended.is_cancelled() {
+        if queue.is_closed {
             return Err(entry);
         }
         queue.waiting.push_back(entry);
         self.is_waiting.store(true, Ordering::Release);
-        let was_running = std::mem::replace(&mut queue.has_drain_task, true);
+        let was_running = queue.drain_task.is_some();
+        queue.drain_task.get_or_insert_with(CancellationToken::new);
         drop(queue);
         self.work.notify_one();
         Ok(if was_running { DrainTask::Running } else { DrainTask::NeedsSpawn })
@@ -129,7 +133,10 @@ impl Backlog {
     /// Closes the backlog and returns the remaining messages.
     pub(crate) fn close(&self) -> VecDeque<BacklogEntry> {
         let mut queue = self.queue.lock();
-        self.ended.cancel();
+        queue.is_closed = true;
+        if let Some(drain_task) = &queue.drain_task {
+            drain_task.cancel();
+        }
         std::mem::take(&mut queue.waiting)
     }
 
@@ -144,7 +151,7 @@ impl Backlog {
     /// empty. If the registration has ended, the messages stay in `rest`.
     fn put_back(&self, rest: &mut VecDeque<BacklogEntry>) -> bool {
         let mut queue = self.queue.lock();
-        if !self.ended.is_cancelled() {
+        if !queue.is_closed {
             while let Some(entry) = rest.pop_back() {
                 queue.waiting.push_front(entry);
             }
@@ -159,6 +166,7 @@ impl Backlog {
 /// until the registration ends.
 pub(crate) async fn drain(observers: Arc<Observers>, registered: Arc<RegistrationState>) {
     let Some(backlog) = registered.backlog() else { return };
+    let Some(ended) = backlog.queue.lock().drain_task.clone() else { return };
     loop {
         let outcome = offer_batch(&observers, &registered, backlog);
         let next = async {
@@ -170,7 +178,7 @@ pub(crate) async fn drain(observers: Arc<Observers>, registered: Arc<Registratio
         };
         // Biased: once the registration has ended, there is nothing left to deliver.
         tokio::select! { biased;
-            () = backlog.ended.cancelled() => return,
+            () = ended.cancelled() => return,
             () = next => {}
         }
     }

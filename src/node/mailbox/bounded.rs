@@ -156,6 +156,9 @@ impl<M> Inbox<M> {
 
 impl<M> Drop for Inbox<M> {
     fn drop(&mut self) {
+        if self.shared.queue.lock().is_closed {
+            return;
+        }
         // Drop the messages outside the lock, because their destructors may call back into the
         // mailbox.
         drop(self.close());
@@ -272,7 +275,7 @@ impl<M> MailboxSender<M> {
 }
 
 impl<M: Send + 'static> MailboxSender<M> {
-    pub(crate) fn into_weak(self) -> WeakMailbox {
+    pub(crate) fn into_weak(self: Arc<Self>) -> WeakMailbox {
         WeakMailbox(Arc::<MailboxShared<M>>::clone(&self.0))
     }
 }

@@ -3,10 +3,12 @@
 //! The directory is the default sink for inbound tells. Peers can reach only the actors that are
 //! registered here.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use dashmap::mapref::entry::Entry as Slot;
+use parking_lot::RwLock;
 use tokio::task;
 use tokio_util::sync::CancellationToken;
 
@@ -30,7 +32,7 @@ use crate::path::{ActorPath, PathError};
 /// unless [another sink](crate::node::NodeBuilder::wrap_sink) wraps the directory.
 #[derive(Debug)]
 pub struct Directory {
-    entries: DashMap<Box<str>, DirectoryEntry>,
+    entries: DashMap<Arc<str>, DirectoryEntry>,
     /// Whether messages from peers are refused because the node is shutting down.
     is_closed_to_peers: AtomicBool,
     /// Wakes the tasks that wait for `is_closed_to_peers`.
@@ -40,7 +42,7 @@ pub struct Directory {
     /// The sequence number of the most recent registration.
     last_number: AtomicU64,
     /// The default access rules for paths that are about to be registered; see `with_default_rule`.
-    default_rules: DashMap<Box<str>, Peers>,
+    default_rules: RwLock<BTreeMap<Box<str>, Peers>>,
     services: Arc<Services>,
     /// A placeholder registration for service messages whose target path is not registered, or is
     /// closed to the sender.
@@ -70,7 +72,7 @@ struct DirectoryEntry {
 ///
 /// A route can outlive the registration, so users of a route must check `is_open_to`.
 pub(crate) struct RegistrationState {
-    local_path: Box<str>,
+    local_path: Arc<str>,
     /// The sequence number of this registration, which is unique within the node and never 0. It is
     /// the incarnation of a [`TypedPath`](crate::node::TypedPath).
     pub(crate) number: u64,
@@ -160,7 +162,7 @@ impl Default for Directory {
             closing: CancellationToken::new(),
             has_ended: AtomicBool::new(false),
             last_number: AtomicU64::new(0),
-            default_rules: dash_map(),
+            default_rules: RwLock::default(),
             services: Arc::default(),
             placeholder: Arc::new(RegistrationState::new("/system", 0, None, None)),
         }
@@ -193,9 +195,8 @@ impl Directory {
     ) -> Result<(Arc<RegistrationState>, Arc<RegistrationGuard>), RegisterError> {
         check_distinct(&acceptors)?;
         let number = self.next_number();
-        let allowed_peers = allowed_peers.or_else(|| {
-            self.default_rules.view(path.local(), |_, allowed_peers| allowed_peers.clone())
-        });
+        let allowed_peers =
+            allowed_peers.or_else(|| self.default_rules.read().get(path.local()).cloned());
         let registered =
             Arc::new(RegistrationState::new(path.local(), number, backlog, allowed_peers));
         let has_panicked = AtomicBool::new(false);
@@ -208,7 +209,7 @@ impl Directory {
         let shared = Arc::clone(&registered);
         let _guard = Arc::clone(&guard);
         let entry = DirectoryEntry { acceptors, registered: shared, _guard };
-        match self.entries.entry(path.local().into()) {
+        match self.entries.entry(Arc::clone(&registered.local_path)) {
             Slot::Occupied(mut slot) if slot.get().is_gone() => {
                 let previous = slot.insert(entry);
                 // Release the map's lock first: dropping `previous` runs callbacks that may use the
@@ -235,9 +236,9 @@ impl Directory {
         register: impl FnOnce() -> T,
     ) -> T {
         let Some(allowed_peers) = allowed_peers else { return register() };
-        self.default_rules.insert(local.into(), allowed_peers.clone());
+        self.default_rules.write().insert(local.into(), allowed_peers.clone());
         let registered = register();
-        self.default_rules.remove(local);
+        self.default_rules.write().remove(local);
         registered
     }
 
@@ -335,7 +336,7 @@ impl Directory {
 
     /// Returns the registered paths.
     pub(crate) fn paths(&self) -> Vec<Box<str>> {
-        self.entries.iter().map(|entry| entry.key().clone()).collect()
+        self.entries.iter().map(|entry| entry.registered.local().into()).collect()
     }
 
     /// Returns the number of registered paths.
@@ -419,7 +420,9 @@ impl Directory {
             entry.acceptors.iter().find_map(|acceptor| acceptor.fetch_count_if_pending())
         };
         let entries = self.entries.iter();
-        entries.filter_map(|entry| Some((entry.key().clone(), fetch_count(&entry)?))).collect()
+        entries
+            .filter_map(|entry| Some((entry.registered.local().into(), fetch_count(&entry)?)))
+            .collect()
     }
 
     /// Finds the codec entry of a composite type that the actor at `local` accepts. Codec

@@ -1,5 +1,6 @@
 //! Incoming watches: tracks which watchers to notify when a local actor terminates.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::address::Address;
@@ -11,7 +12,7 @@ use crate::path::ActorPath;
 #[derive(Debug, Default)]
 pub(super) struct IncomingWatches {
     by_node: HashMap<Address, HashMap<u64, RemoteWatcher>>,
-    by_registration: HashMap<u64, HashSet<(Address, u64)>>,
+    by_registration: BTreeMap<u64, HashSet<(Address, u64)>>,
     /// The number of replies waiting for outbox capacity, by watching node.
     pending_replies: HashMap<Address, usize>,
 }

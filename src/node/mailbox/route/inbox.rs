@@ -18,20 +18,20 @@ use crate::node::peer::Peer;
 
 /// Creates an acceptor that converts messages of type `M` to `T` for a built-in mailbox.
 pub(crate) fn inbox_acceptor<M: RemoteMessage, T: Send + 'static>(
-    mailbox: MailboxSender<T>,
+    inbox: Arc<MailboxSender<T>>,
     convert: impl Convert<M, T>,
 ) -> Box<dyn Acceptor> {
     let form = PhantomData::<fn(M, Encodable)>;
-    Box::new(InboxAcceptor { inbox: Arc::new(mailbox), convert, form })
+    Box::new(InboxAcceptor { inbox, convert, form })
 }
 
 /// Creates an acceptor for values of type `M` that only this node can deliver.
 pub(crate) fn local_acceptor<M: Send + 'static, T: Send + 'static>(
-    mailbox: MailboxSender<T>,
+    inbox: Arc<MailboxSender<T>>,
     convert: impl Convert<M, T>,
 ) -> Box<dyn Acceptor> {
     let form = PhantomData::<fn(M, LocalOnly)>;
-    Box::new(InboxAcceptor { inbox: Arc::new(mailbox), convert, form })
+    Box::new(InboxAcceptor { inbox, convert, form })
 }
 
 /// The acceptor for messages of type `M` to a built-in actor that handles `T`.

@@ -1,6 +1,7 @@
 //! Death watch through [`Context::watch`], for entities that watch and for actors that watch
 //! entities. Each watch has a task that notifies the watcher of the termination.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +9,6 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::service::{KindRegistry, entity_ref};
-use crate::deterministic::HashMap;
 use crate::node::core::Core;
 use crate::node::{Context, RemoteRef};
 use crate::service::entity::routing::reference::EntityRef;
@@ -18,7 +18,7 @@ use crate::service::watch::entity::{EntityWatches, Notice, TargetName};
 use crate::service::watch::{Watch, WatchError};
 
 /// The watch lists of the actors that watch entities, by registration number.
-pub(crate) type ActorWatchlists = Mutex<HashMap<u64, Watchlist>>;
+pub(crate) type ActorWatchlists = Mutex<BTreeMap<u64, Watchlist>>;
 
 impl EntityWatches for Arc<KindRegistry> {
     fn watch_for(&self, watcher: &Context, watch: Watch) -> Result<(), WatchError> {

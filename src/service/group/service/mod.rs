@@ -11,6 +11,7 @@ mod maintenance;
 mod singletons;
 mod views;
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -65,7 +66,7 @@ pub(crate) struct Groups {
 #[derive(Debug, Default)]
 struct LocalEntries {
     joined: HashMap<EntryId, GroupEntry>,
-    by_registration: HashMap<u64, HashSet<EntryId>>,
+    by_registration: BTreeMap<u64, HashSet<EntryId>>,
     /// The node UID that the entries carry.
     uid: Option<Uid>,
 }

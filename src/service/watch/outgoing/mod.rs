@@ -10,7 +10,7 @@
 mod tests;
 mod watch;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use tokio::sync::{mpsc, oneshot};
@@ -31,7 +31,7 @@ pub(super) struct OutgoingWatches {
     by_request: HashMap<u64, u64>,
     by_node: HashMap<Address, BTreeSet<u64>>,
     /// The watch numbers of local actors, by the watcher's registration and the target.
-    by_actor: HashMap<u64, HashMap<WatchKey, u64>>,
+    by_actor: BTreeMap<u64, HashMap<WatchKey, u64>>,
     /// The cause for each lost incarnation of a node with watched actors.
     gone: HashMap<UniqueAddress, Cause>,
     last_number: u64,
