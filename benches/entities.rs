@@ -1,13 +1,10 @@
-//! Entity benchmark: memory of idle entities, ask latency, tell throughput, and handoff time.
+//! Entity benchmark: memory of idle entities, and handoff time.
 //!
-//! `cargo bench --features entities --bench entities [-- idle | many | ask | tell | leave]`
+//! `cargo bench --features entities --bench entities [-- idle | many | leave]`
 //!
 //! - `idle` measures the memory of idle entities, excluding keys and states, and fails above 256
 //!   bytes per entity.
 //! - `many` does the same with ten million entities on ten nodes.
-//! - `ask` alternates between asks to an active entity and asks to a plain actor on the same nodes,
-//!   and compares the times.
-//! - `tell` alternates between tells to an entity and tells to a plain actor in the same way.
 //! - `leave` hands off 100,000 entities of 1 KiB each to another node, while asking some of the
 //!   entities.
 //!
@@ -36,7 +33,7 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
     let arguments = Arguments::read();
-    let parts = ["idle", "many", "ask", "tell", "leave"];
+    let parts = ["idle", "many", "leave"];
     let wants =
         |part| !parts.iter().any(|name| arguments.contains(name)) || arguments.contains(part);
     let divisor = arguments.divisor();
@@ -45,12 +42,6 @@ async fn main() -> Result<(), BoxError> {
     }
     if wants("many") {
         idle(10, 10_000_000 / divisor).await?;
-    }
-    if wants("ask") {
-        ask(20_000 / divisor).await?;
-    }
-    if wants("tell") {
-        tell(200_000 / divisor).await?;
     }
     if wants("leave") {
         let mut times = Vec::new();
@@ -118,81 +109,6 @@ async fn idle(nodes: usize, entities: u64) -> Result<(), BoxError> {
     } else {
         Ok(())
     }
-}
-
-/// Compares the latency of an ask to an entity with an ask to a plain actor.
-async fn ask(asks: u64) -> Result<(), BoxError> {
-    let remote = node(None).await?;
-    let local = node(Some(&remote)).await?;
-    let _host = host(&remote).await?;
-    remote.spawn_with("/user/sum", 0_u64, add)?;
-    let actor = local.resolve(remote.path("/user/sum")?)?;
-    let entity = local.entity("sum", "ada");
-    let timeout = Duration::from_secs(10);
-    let _: u64 = entity.ask(&1_u64, timeout).await?;
-    let mut actor_times = Vec::new();
-    let mut entity_times = Vec::new();
-    for _ in 0..11 {
-        let started = Instant::now();
-        for number in 0..asks {
-            let _: u64 = actor.ask(&number, timeout).await?;
-        }
-        actor_times.push(started.elapsed().as_secs_f64());
-        let started = Instant::now();
-        for number in 0..asks {
-            let _: u64 = entity.ask(&number, timeout).await?;
-        }
-        entity_times.push(started.elapsed().as_secs_f64());
-    }
-    let actor_time = median(actor_times);
-    let entity_time = median(entity_times);
-    let micros = |seconds: f64| 1e6 * seconds / asks as f64;
-    println!(
-        "ask to an actor: {:.1} µs, to an entity: {:.1} µs, ratio {:.2}",
-        micros(actor_time),
-        micros(entity_time),
-        entity_time / actor_time
-    );
-    Ok(())
-}
-
-/// Compares the time per tell to an entity with the time per tell to a plain actor.
-async fn tell(tells: u64) -> Result<(), BoxError> {
-    /// An ask follows each batch, which keeps the entity's queue within its limit.
-    const BATCH: u64 = 10_000;
-
-    let remote = node(None).await?;
-    let local = node(Some(&remote)).await?;
-    let _host = host(&remote).await?;
-    remote.spawn_with("/user/sum", 0_u64, add)?;
-    let actor = local.resolve(remote.path("/user/sum")?)?;
-    let entity = local.entity("sum", "ada");
-    let timeout = Duration::from_secs(10);
-    macro_rules! nanos_per_tell {
-        ($target:ident) => {{
-            let started = Instant::now();
-            for number in 1..=tells {
-                $target.send(&1_u64).await?;
-                if number % BATCH == 0 || number == tells {
-                    let _: u64 = $target.ask(&0_u64, timeout).await?;
-                }
-            }
-            1e9 * started.elapsed().as_secs_f64() / tells as f64
-        }};
-    }
-    let mut actor_times = Vec::new();
-    let mut entity_times = Vec::new();
-    for _ in 0..11 {
-        actor_times.push(nanos_per_tell!(actor));
-        entity_times.push(nanos_per_tell!(entity));
-    }
-    let actor_time = median(actor_times);
-    let entity_time = median(entity_times);
-    println!(
-        "tell to an actor: {actor_time:.0} ns, to an entity: {entity_time:.0} ns, ratio {:.2}",
-        entity_time / actor_time
-    );
-    Ok(())
 }
 
 /// Hands off all entities to another node. Returns the duration of the handoff and the longest

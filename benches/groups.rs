@@ -1,9 +1,7 @@
-//! Group and shared state benchmark: routing overhead, traffic and propagation time.
+//! Group and shared state benchmark: traffic and propagation time.
 //!
-//! `cargo bench --features testkit --bench groups [-- any | state | members]`
+//! `cargo bench --features testkit --bench groups [-- state | members]`
 //!
-//! - `any` alternates between tells to any member of a group of 100 and direct tells, and compares
-//!   the times.
 //! - `state` measures shared state in a cluster of five nodes, in this process and over TCP.
 //! - `members` uses simulated members, so the results are independent of the machine.
 
@@ -14,78 +12,26 @@ mod common;
 
 use std::time::{Duration, Instant};
 
-use tellwire::node::{Mailbox, Refused};
 use tellwire::state::{Members, State};
 use tellwire::testkit::Spread;
 use tellwire::{Node, Settings};
 
 use common::{Arguments, BoxError};
 
-/// A mailbox that accepts and discards every message.
-struct NullMailbox;
-
-impl Mailbox<u64> for NullMailbox {
-    fn try_deliver(&self, _: tellwire::node::Delivery<u64>) -> Result<(), Refused<u64>> {
-        Ok(())
-    }
-}
-
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
     let arguments = Arguments::read();
     let wants = |part| {
-        !["any", "state", "members"].iter().any(|name| arguments.contains(name))
+        !["state", "members"].iter().any(|name| arguments.contains(name))
             || arguments.contains(part)
     };
     let divisor = arguments.divisor();
-    if wants("any") {
-        any(1_000_000 / divisor).await?;
-    }
     if wants("state") {
         state(10_000 / divisor, 100_000 / divisor).await?;
     }
     if wants("members") {
         members(if divisor == 1 { 1_000 } else { 20 })?;
     }
-    Ok(())
-}
-
-/// Compares `send_any` to a group of 100 actors with `send` to a single actor.
-async fn any(tells: u64) -> Result<(), BoxError> {
-    let local = node(&[]).await?;
-    let remote = node(&[]).await?;
-    local.cluster().join([local.address()]).await?;
-    remote.cluster().join([local.address()]).await?;
-    remote.cluster().when_up().await?;
-    for number in 0..100 {
-        let path = remote.register::<u64, _>(format!("/user/{number}"), NullMailbox)?;
-        remote.group("workers").join(path)?;
-    }
-    let group = local.group("workers");
-    let actor = local.resolve(group.when_members(100).await?[0].clone())?;
-    let mut direct_times = Vec::new();
-    let mut group_times = Vec::new();
-    for _ in 0..11 {
-        let started = Instant::now();
-        for number in 0..tells {
-            actor.send(&number).await?;
-        }
-        direct_times.push(started.elapsed().as_secs_f64());
-        let started = Instant::now();
-        for number in 0..tells {
-            group.send_any(&number).await?;
-        }
-        group_times.push(started.elapsed().as_secs_f64());
-    }
-    let direct_time = median(&mut direct_times);
-    let group_time = median(&mut group_times);
-    let nanos = |seconds: f64| 1e9 * seconds / tells as f64;
-    println!(
-        "direct tell: {:.0} ns, tell to any of 100: {:.0} ns, ratio {:.2}",
-        nanos(direct_time),
-        nanos(group_time),
-        group_time / direct_time
-    );
     Ok(())
 }
 

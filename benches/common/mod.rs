@@ -1,5 +1,4 @@
-//! Shared benchmark utilities: a child process, codec tables of any size, resource usage, timing
-//! and statistics.
+//! Shared benchmark utilities: a child process, resource usage, timing and statistics.
 
 #![allow(dead_code, reason = "each benchmark uses only some of these helpers")]
 
@@ -7,10 +6,6 @@ use std::error::Error;
 use std::io::{BufRead, BufReader, Lines, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
-
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-use tellwire::codec::{Bincode, CodecEntry, Origin};
 
 pub(crate) type BoxError = Box<dyn Error + Send + Sync>;
 
@@ -93,19 +88,6 @@ impl Arguments {
     pub(crate) fn number(&self) -> Option<u64> {
         self.0.iter().find_map(|argument| argument.parse().ok())
     }
-}
-
-/// Builds a codec table with `count` manifests, all for the type `M`. The table is leaked.
-pub(crate) fn manifests<M: Serialize + DeserializeOwned + 'static>(
-    count: u64,
-) -> &'static [CodecEntry] {
-    let origin = Origin::new(file!(), line!(), module_path!());
-    // Build the entries as `remote_messages!` would. The macro accepts only literal names.
-    let entry = |number| {
-        let manifest = format!("bench.v1.Known{number:05}").leak();
-        CodecEntry::reading::<M, Bincode, ()>(manifest, origin)
-    };
-    (0..count).map(entry).collect::<Vec<_>>().leak()
 }
 
 /// Returns the CPU time used by this process, or zero if unavailable.
