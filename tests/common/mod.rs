@@ -5,6 +5,7 @@
 pub(crate) mod diagnostics;
 mod either;
 pub(crate) mod log;
+pub(crate) mod members;
 #[cfg(feature = "tls")]
 pub(crate) mod pki;
 pub(crate) mod sample_pdus;
@@ -354,6 +355,12 @@ pub(crate) async fn within<T>(description: &str, future: impl Future<Output = T>
         Ok(value) => value,
         Err(_) => panic!("timed out after {WAIT_TIMEOUT:?} waiting for {description}"),
     }
+}
+
+/// Returns the encoded `Terminated` message for the actor at `path`.
+pub(crate) fn encode_terminated(path: &str) -> Vec<u8> {
+    let path = [&[u8::try_from(path.len()).unwrap()], path.as_bytes()].concat();
+    [path, vec![2]].concat()
 }
 
 /// Lets other tasks run before the next check.

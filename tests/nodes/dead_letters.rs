@@ -5,11 +5,11 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::common::log::Log;
+use crate::common::members::join;
 use crate::common::{
     Double, LONG, Net, Note, Text, association, collector, event, next_dead_letter,
     on_each_transport, until, until_accounted, within,
 };
-use crate::state::join;
 use serde::{Deserialize, Serialize};
 use tellwire::Node;
 use tellwire::codec::{Bincode, Codec, CodecEntry, CodecFault, Origin, RemoteMessage};

@@ -11,10 +11,10 @@ use tellwire::group::RouteAskError;
 use tellwire::node::{AskError, Context, Delivery, Encoded, Mailbox, Refused, TellError, bounded};
 use tellwire::{Node, RemoteRef};
 
+use crate::common::members::cluster;
 use crate::common::{
     Double, Doubled, LONG, Net, Text, next_dead_letter, on_each_transport, until, within,
 };
-use crate::state::cluster;
 
 /// Starts a node whose registry has no Rust types and accepts `Double` by name only.
 async fn untyped_node(net: &Net) -> Node {

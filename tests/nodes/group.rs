@@ -11,8 +11,8 @@ use tellwire::state::Members;
 use tellwire::{Node, Settings};
 use tokio::sync::mpsc;
 
+use crate::common::members::{cluster, join};
 use crate::common::{Doubled, LONG, Net, Text, ask_service, until, within};
-use crate::state::{cluster, join};
 
 /// Starts an actor that replies with its own path, and adds the actor to `group`.
 fn worker(node: &Node, group: &str, name: &str) -> ActorPath {

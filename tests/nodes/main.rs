@@ -9,30 +9,20 @@ mod acknowledgements;
 mod actors;
 mod announcements;
 mod asks;
-#[cfg(feature = "store")]
-mod backup_restore;
 mod children;
 mod clients;
 mod cluster;
 #[path = "../common/mod.rs"]
 mod common;
-#[cfg(feature = "store")]
-mod corruption;
 mod dead_letters;
 mod decoding;
 mod dependents;
 mod encoded;
 mod failed_asks;
 mod flow;
-#[cfg(all(feature = "entities", feature = "store"))]
-mod golden;
 mod group;
 mod handler_errors;
 mod handles;
-#[cfg(feature = "store")]
-mod journal;
-#[cfg(feature = "store")]
-mod journal_crash;
 mod large_messages;
 mod lifecycle;
 mod link_errors;
@@ -55,13 +45,6 @@ mod singleton;
 mod sinks;
 mod startup;
 mod state;
-#[cfg(feature = "store")]
-mod store;
-#[cfg(feature = "store")]
-#[path = "../common/stores.rs"]
-mod store_fixtures;
-#[cfg(feature = "store")]
-mod sync;
 mod typed_paths;
 mod unused_peers;
 mod watch;

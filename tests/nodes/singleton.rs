@@ -215,7 +215,7 @@ async fn slow_singleton_drains_backlog_before_node_leaves() {
 
 #[tokio::test]
 async fn leaving_node_waits_to_deliver_tells_to_starting_singleton() {
-    let nodes = crate::state::cluster(2).await;
+    let nodes = crate::common::members::cluster(2).await;
     let (sender, mut inbox) = mpsc::unbounded_channel::<u32>();
     let may_run = Arc::new(AtomicBool::new(false));
     let may_start = Arc::clone(&may_run);
@@ -333,7 +333,7 @@ async fn misuse_returns_specific_errors_and_a_missing_role_is_reported() {
 
 #[tokio::test]
 async fn claim_with_overlong_name_is_rejected() {
-    let nodes = crate::state::cluster(2).await;
+    let nodes = crate::common::members::cluster(2).await;
     let age = (1_u32, nodes[1].address().to_string());
     let claim = async |length| {
         let claim = ("x".repeat(length), 1_u64, age.clone());

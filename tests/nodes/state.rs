@@ -2,30 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use crate::common::members::{cluster, join};
 use crate::common::{LONG, Net, ask_service, until, within};
+use tellwire::Settings;
 use tellwire::event::Reason;
 use tellwire::node::{AskError, Observed};
 use tellwire::state::{Change, Members, State, StateError};
-use tellwire::{Node, Settings};
-
-/// Starts a cluster of `size` nodes, and waits until every node sees all members.
-pub(crate) async fn cluster(size: usize) -> Vec<Node> {
-    let mut nodes = vec![Net::Tcp.node().await];
-    nodes[0].cluster().join([nodes[0].address()]).await.unwrap();
-    while nodes.len() < size {
-        nodes.push(join(&nodes[0]).await);
-    }
-    for node in &nodes {
-        until("all nodes to be members", || node.cluster().members().len() == size).await;
-    }
-    nodes
-}
-
-pub(crate) async fn join(seed: &Node) -> Node {
-    let node = Net::Tcp.builder().seeds([seed.address()]).start().await.unwrap();
-    within("a member", node.cluster().when_up()).await.unwrap();
-    node
-}
 
 async fn wait_for_value(state: &State<u64>, key: &str, value: Option<u64>) {
     until("a write to arrive", || state.get(key).unwrap() == value).await;

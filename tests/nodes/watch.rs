@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use crate::common::{
-    Collected, LONG, Net, Note, Text, WrappedTransport, collector, event, next_dead_letter,
-    on_each_transport, until, within,
+    Collected, LONG, Net, Note, Text, WrappedTransport, collector, encode_terminated, event,
+    next_dead_letter, on_each_transport, until, within,
 };
 use tellwire::event::{NodeEvent, Reason};
 use tellwire::node::{Actor, Context, LocalActor, Peers};
@@ -408,12 +408,6 @@ async fn watch_of_former_member_does_not_wait_for_downing_decision() {
     // The members no longer communicate with the node that has left.
     let termination = within("the termination", termination).await.unwrap();
     assert!(matches!(termination.cause, Cause::Unreachable | Cause::NodeDowned), "{termination:?}");
-}
-
-/// Returns the encoded `Terminated` message for the actor at `path`.
-pub(crate) fn encode_terminated(path: &str) -> Vec<u8> {
-    let path = [&[u8::try_from(path.len()).unwrap()], path.as_bytes()].concat();
-    [path, vec![2]].concat()
 }
 
 #[tokio::test]

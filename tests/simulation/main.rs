@@ -8,3 +8,4 @@ mod shop;
 mod suite;
 mod time;
 mod untyped;
+mod watch;

@@ -17,11 +17,10 @@ use tellwire::{Node, RemoteRef, Terminated};
 use tokio::sync::mpsc;
 
 use crate::common::log::Log;
-use crate::common::{LONG, Net, until, within};
-use crate::state::{cluster, join};
+use crate::common::members::{cluster, join};
+use crate::common::{LONG, Net, encode_terminated, until, within};
 use crate::store;
 use crate::store_fixtures::on_each_store;
-use crate::watch::encode_terminated;
 
 type RecordSender = mpsc::UnboundedSender<u64>;
 
