@@ -6,9 +6,11 @@
 
 mod by_name;
 mod completed_asks;
+mod control;
 pub(crate) mod copies;
 mod credit;
 mod descriptions;
+mod gossip;
 mod large;
 mod link_peer;
 pub(crate) mod loopback;
@@ -20,9 +22,8 @@ mod tells;
 mod to_sink;
 mod unbatched;
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use parking_lot::MutexGuard;
 
@@ -31,16 +32,11 @@ use self::link_peer::LinkPeer;
 use self::reassembly::Reassembly;
 use self::routes::RouteKey;
 use self::tells::Tells;
-use crate::address::UniqueAddress;
 use crate::association::LinkId;
-use crate::association::control::{ControlPdu, Rest};
-use crate::association::handshake::PROOF_NONCE;
-use crate::codec::is_outdated_list;
-use crate::event::{Reason, RegistryDifference};
+use crate::association::control::ControlPdu;
+use crate::event::Reason;
 use crate::frame::{ClusterFrame, Describe, FrameFault};
-use crate::membership::pdu::says_no_member;
 use crate::node::ask::{Answer, EncodedReply};
-use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::mailbox::Envelope;
 use crate::node::mailbox::directory::MessageOrigin;
@@ -53,7 +49,6 @@ use crate::node::peer::tap::CapturedFrame;
 use crate::node::peer::{Gate, Peer};
 use crate::secret::ProofPdu;
 use crate::transport::PeerNames;
-use crate::transport::{LinkError, LinkErrorKind};
 use crate::wire::{
     ChunkHeader, Failure, FrameDecoder, FrameKind, RawFrame, ReplyHeader, TellHeader,
 };
@@ -309,134 +304,6 @@ impl Dispatcher {
         self.core.compression && self.is_active
     }
 
-    /// Handles the control PDUs that concern tells and asks, and returns the other PDUs for the
-    /// association to handle.
-    fn handle_control(&mut self, pdu: ControlPdu) -> Result<Option<Pause>, FrameFault> {
-        let peer = &self.from.peer;
-        match pdu {
-            ControlPdu::Activate { .. } => {
-                self.has_peer_activated = true;
-                return Ok(Some(Pause::Control(pdu)));
-            }
-            ControlPdu::Welcome(_)
-            | ControlPdu::Refuse(_)
-            | ControlPdu::Goodbye
-            // Ignore the receive count of this ping: the peer sends it before resetting the count
-            // of messages from a previous incarnation.
-            | ControlPdu::Ping { nonce: PROOF_NONCE, .. } => return Ok(Some(Pause::Control(pdu))),
-            ControlPdu::Ping { received, .. } | ControlPdu::Pong { received, .. } => {
-                if self.is_active {
-                    peer.outbox.acknowledge(received);
-                }
-                return Ok(Some(Pause::Control(pdu)));
-            }
-            ControlPdu::Refused { reason, count, target, manifest } => {
-                if self.refusal_is_ours() {
-                    let count = self.core.plausible_refusals(peer, count);
-                    self.core.losses.refused_by(peer, reason, count, &target, manifest);
-                }
-            }
-            // On an inactive link, PDUs about tells and asks may refer to another incarnation's
-            // messages.
-            _ if !self.is_active => {}
-            ControlPdu::Received { received } => peer.outbox.acknowledge(received),
-            ControlPdu::Credit { grants } if grants.is_empty() => peer.recv_window().allow_stalls(),
-            ControlPdu::Credit { grants } => peer.outbox.grant(&grants),
-            ControlPdu::Stalled(stalled) => peer.outbox.stall(&stalled),
-            ControlPdu::Standing { accounts, is_last } => {
-                peer.outbox.reconcile_credit(&accounts, is_last);
-            }
-            ControlPdu::Codecs { lines, rest } => return self.handle_codecs(&lines, rest),
-            ControlPdu::AskFailed { correlation, reason } => {
-                self.complete_ask(correlation, Answer::Failed(reason));
-            }
-        }
-        Ok(None)
-    }
-
-    /// Returns whether a `Refused` PDU refers to tells that this process sent.
-    ///
-    /// A `Refused` PDU that precedes the peer's `Activate` refers to a previous incarnation of this
-    /// node. That incarnation belonged to this process only if there was an earlier link.
-    fn refusal_is_ours(&self) -> bool {
-        if self.has_peer_activated {
-            return self.is_active;
-        }
-        self.from.peer.view().link.activations > u64::from(self.is_active)
-    }
-
-    /// Adds a part of the peer's list of accepted codecs, and compares the list with the local
-    /// registry once the list is complete.
-    fn handle_codecs(&mut self, lines: &str, rest: Rest) -> Result<Option<Pause>, FrameFault> {
-        let Some((listed, accepts_unlisted)) = self.listing.add(lines, rest)? else {
-            return Ok(None);
-        };
-        if is_outdated_list(&listed, accepts_unlisted) {
-            return Ok(Some(Pause::Outdated));
-        }
-        let LinkPeer { peer, node, .. } = &self.from;
-        let learned = peer.negotiation.set_list(&self.core.registry, listed, accepts_unlisted);
-        peer.decide_forms();
-        let learned = learned.filter(|difference| *difference != RegistryDifference::default());
-        if let (Some(difference), Some(peer)) = (learned, node.clone()) {
-            self.core.report_registry_difference(peer, difference);
-        }
-        Ok(None)
-    }
-
-    fn handle_gossip(&mut self, pdu: &[u8]) {
-        Counters::add(&self.core.observers.counters.gossip_in, 1);
-        if self.from.peer.view().is_client_only() {
-            return self.report_client_only(pdu);
-        }
-        if let Some(from) = self.possible_member() {
-            let outcome = catch_unwind(AssertUnwindSafe(|| self.core.gossip.receive(from, pdu)));
-            // Consult the throttle only after a panic, because other log lines share the budget.
-            if let Some(held_back) = outcome.err().and_then(|_| self.core.log.admit()) {
-                tracing::error!(peer = %from, held_back, "the gossip sink panicked");
-            }
-        }
-    }
-
-    /// Returns the peer, unless it cannot be a member.
-    fn possible_member(&self) -> Option<&UniqueAddress> {
-        let view = self.from.peer.view();
-        let may_be_member = self.is_active && !view.is_client_only();
-        self.from.node.as_ref().filter(|_| may_be_member)
-    }
-
-    fn handle_roster(&self, pdu: &[u8]) {
-        if !self.possible_member().is_some_and(|from| self.core.gossip.receive_roster(from, pdu)) {
-            Counters::add(&self.core.observers.counters.roster_refused, 1);
-        }
-    }
-
-    /// Reports why the peer cannot become a member, and repeats the report before it expires.
-    fn report_client_only(&mut self, pdu: &[u8]) {
-        let Some(from) = self.from.node.as_ref().filter(|from| !from.address().is_nowhere()) else {
-            return;
-        };
-        let now = now();
-        // Members probe the addresses of lost members, so an answer that merely denies membership
-        // is not an attempt to join.
-        let is_due = self
-            .client_only_reported_at
-            .is_none_or(|reported_at| now >= reported_at + CLIENT_ONLY_REPORT_INTERVAL);
-        if is_due && !says_no_member(pdu) {
-            self.client_only_reported_at = Some(now);
-            let reason = "the peer asks to join, but presented a client-only certificate; a \
-                 member's certificate must allow both serverAuth and clientAuth";
-            let mut error = LinkError::new(LinkErrorKind::PeerCertificate, reason);
-            if let Some(caller) = self.from.peer.view().mismatched_source_ip(from.address()) {
-                let detail = format!("connection from {caller}");
-                error = error
-                    .with_message(format!("{reason}; {detail}"))
-                    .with_summary(reason, Some(detail));
-            }
-            self.core.observers.refused(from.address(), Some(from.uid()), error);
-        }
-    }
-
     fn handle_reply(&mut self, header: &ReplyHeader<'_>, payload: &[u8]) -> Result<(), FrameFault> {
         let Self { core, from, completed, .. } = self;
         let wire_name = from.dictionary.resolve(header.manifest)?;
@@ -491,9 +358,6 @@ impl Dispatcher {
 /// The callers' next small asks are then enough to justify a write, and the peer can answer them
 /// while this node dispatches the remaining replies.
 const MAX_REPLIES_PER_TURN: u64 = 40;
-/// The interval at which the report that a peer cannot be a member is repeated. A handshake failure
-/// expires after a minute.
-const CLIENT_ONLY_REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// The maximum number of tells added to a batch between two checks of whether the batch is full.
 const MAX_TELL_RUN: usize = 1024;
 /// The maximum size, in bytes, of a frame's overhead besides the payload: header, strings and
