@@ -23,11 +23,13 @@
 
 pub(crate) mod acks;
 mod bulk;
+mod control;
 mod descriptions;
 mod flow;
 mod flow_control;
 mod held;
 mod lanes;
+mod lifecycle;
 mod message;
 mod metrics;
 mod names;
@@ -37,6 +39,7 @@ mod queued;
 pub(crate) mod send_budget;
 pub(crate) mod send_window;
 mod undecided;
+mod written;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -46,6 +49,7 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
 pub(crate) use self::lanes::Batch;
+pub(crate) use self::lifecycle::IsFirstLink;
 pub(crate) use self::message::{AskHeader, Outgoing, OutgoingReply, ReplyName};
 pub(crate) use self::metrics::OutboxMetrics;
 pub use self::metrics::Queued;
@@ -56,15 +60,14 @@ pub(crate) use self::undecided::Form;
 use self::lanes::Lanes;
 use self::message::Message;
 use crate::association::LinkId;
-use crate::association::control::{ControlPdu, Grant, Stalled, Standing};
+use crate::association::control::{Grant, Stalled, Standing};
 use crate::codec::CodecRegistry;
-use crate::event::Reason;
 use crate::format::Interned;
-use crate::node::outbox::acks::{LaneCounts, LossAccounting, Position};
+use crate::node::outbox::acks::Position;
 use crate::node::schedule::cork::Cork;
 use crate::settings::OutboxSettings;
-use crate::wire::Failure;
-use crate::{frame, wire};
+#[cfg(feature = "admin")]
+use crate::wire::{TextId, TextRef};
 
 /// The frames waiting to be sent to a peer.
 #[derive(Debug)]
@@ -93,25 +96,6 @@ pub(crate) enum OfferError {
     TooLarge { limit: usize },
     /// There is no room to announce the message's format.
     TooManyFormats,
-}
-
-/// Whether a link is the first link to the peer's current incarnation.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum IsFirstLink {
-    /// No message has been sent to this incarnation yet.
-    Yes,
-    /// The peer will report how much it received over earlier links.
-    No,
-}
-
-/// The effect on the outbox of switching to a new incarnation of the peer.
-#[derive(Debug)]
-pub(crate) struct IncarnationChange {
-    /// The number of frames that the old incarnation may not have received.
-    pub(crate) lost: u64,
-    /// The correlation ids of asks that were removed from their lane, and whose positions are no
-    /// longer valid.
-    pub(crate) asks: Vec<u64>,
 }
 
 impl Outbox {
@@ -160,57 +144,6 @@ impl Outbox {
         }
     }
 
-    /// Appends a control PDU. Fails if the control lane is full.
-    pub(crate) fn offer_control(&self, pdu: &ControlPdu) -> Result<(), OfferError> {
-        let limit = self.settings.max_control_bytes;
-        self.append_control(limit, |out| frame::encode_control(pdu, out))
-    }
-
-    /// Appends the failure of an ask from the peer.
-    ///
-    /// A failure replaces a reply, so failures may fill the control lane up to the byte limit for
-    /// replies. A caller that is not notified would wait until its timeout.
-    pub(crate) fn offer_failure(&self, correlation: u64, reason: Reason) -> Result<(), OfferError> {
-        let pdu = ControlPdu::AskFailed { correlation, reason };
-        self.append_control(self.failures_limit(), |out| frame::encode_control(&pdu, out))
-    }
-
-    /// Appends the actor's error message for a failed ask from the peer.
-    pub(crate) fn offer_failure_text(&self, failure: Failure<'_>) -> Result<(), OfferError> {
-        self.append_control(self.failures_limit(), |out| frame::encode_failure(failure, out))
-    }
-
-    fn failures_limit(&self) -> usize {
-        self.settings.max_control_bytes.max(self.settings.max_bytes)
-    }
-
-    /// Appends the cancellation of an ask to the peer. Cancellations may fill only half of the
-    /// control lane, so that a burst leaves room for gossip.
-    pub(crate) fn offer_cancel(&self, correlation: u64) -> Result<(), OfferError> {
-        let limit = self.settings.max_control_bytes / 2;
-        self.append_control(limit, |out| frame::encode_cancel(correlation, out))
-    }
-
-    /// Appends a gossip PDU to the control lane.
-    pub(crate) fn offer_gossip(&self, pdu: &[u8]) -> Result<(), OfferError> {
-        if self.inner.lock().is_closed {
-            return Err(OfferError::Closed);
-        }
-        let limit = self.settings.max_control_bytes;
-        self.append_control(limit, |out| frame::encode_gossip(pdu, out))
-    }
-
-    /// Appends a PDU of the failover protocol to the control lane.
-    pub(crate) fn offer_roster(&self, pdu: &[u8]) -> Result<(), OfferError> {
-        self.append_control(self.settings.max_control_bytes, |out| frame::encode_roster(pdu, out))
-    }
-
-    /// Appends a PDU about succession to the control lane.
-    pub(crate) fn offer_succession(&self, pdu: &[u8]) -> Result<(), OfferError> {
-        let limit = self.settings.max_control_bytes;
-        self.append_control(limit, |out| frame::encode_succession(pdu, out))
-    }
-
     /// Returns a future that completes when a refused offer should be retried.
     ///
     /// The future completes when a lane that refused a frame has drained to half of its limits, or
@@ -253,7 +186,7 @@ impl Outbox {
 
     /// Returns the format that belongs to a wire name in a written header.
     #[cfg(feature = "admin")]
-    pub(crate) fn format(&self, name: wire::TextRef<'_>) -> Option<String> {
+    pub(crate) fn format(&self, name: TextRef<'_>) -> Option<String> {
         self.inner.lock().names.format(name).map(str::to_owned)
     }
 
@@ -263,25 +196,6 @@ impl Outbox {
         let mut inner = self.inner.lock();
         inner.take(batch, defined, &self.settings);
         self.wake_if_capacity(inner);
-    }
-
-    /// Moves the contents of the control lane to `out`. Returns `false`, without taking any frames,
-    /// if `link` is not the active link.
-    pub(crate) fn take_control_for(&self, link: LinkId, out: &mut Vec<u8>) -> bool {
-        let mut inner = self.inner.lock();
-        if !inner.is_active(link) {
-            return false;
-        }
-        out.append(&mut inner.control);
-        inner.control_frames = 0;
-        true
-    }
-
-    /// Takes the remaining control frames, to be written as the link closes.
-    pub(crate) fn take_control(&self) -> Vec<u8> {
-        let mut inner = self.inner.lock();
-        inner.control_frames = 0;
-        std::mem::take(&mut inner.control)
     }
 
     /// Applies the receiver's flow-control grants.
@@ -311,190 +225,10 @@ impl Outbox {
         self.wake_now(self.inner.lock());
     }
 
-    /// Sets the maximum message size to `max_bytes`. Removes larger queued messages and passes
-    /// them to `on_undelivered`.
-    pub(crate) fn set_max_message_size(
-        &self,
-        max_bytes: usize,
-        on_undelivered: impl FnMut(Undelivered<'_>),
-    ) {
-        let mut inner = self.inner.lock();
-        inner.max_message_bytes = Some(max_bytes);
-        let removed = inner.bulk.remove_larger_than(max_bytes);
-        let held = inner.remove_held_larger_than(max_bytes);
-        if removed.is_empty() && held.is_empty() {
-            return;
-        }
-        let texts = inner.names.texts();
-        self.wake_if_capacity(inner);
-        visit_frames(removed.iter().map(Arc::as_ref).chain(&held), &texts, on_undelivered);
-    }
-
-    /// Makes `link` the active link. From now on, only the writer of `link` takes frames.
-    pub(crate) fn activate(&self, link: LinkId, writer: Arc<Cork>, is_first: IsFirstLink) {
-        let mut inner = self.inner.lock();
-        inner.acks.begin_link();
-        inner.flow.has_announced = false;
-        match is_first {
-            IsFirstLink::Yes => inner.reset_credit(),
-            IsFirstLink::No => inner.begin_link_credit(),
-        }
-        writer.wake();
-        inner.active = Some((link, writer));
-    }
-
-    /// Deactivates the active link, so that no writer takes frames. Returns the number of frames
-    /// that have left each lane.
-    pub(crate) fn deactivate(&self) -> LaneCounts {
-        let mut inner = self.inner.lock();
-        inner.active = None;
-        if !inner.is_empty() || inner.flow.held.frames() > 0 {
-            self.demand.wake();
-        }
-        if inner.flow.take_credit_wakeup() {
-            // No grant can arrive without a link, so wake the senders that are waiting for credit.
-            self.capacity_available.notify_waiters();
-        }
-        inner.dequeued()
-    }
-
-    /// Restarts a large message whose transfer was interrupted by a broken link. After too many
-    /// attempts, passes the message to `on_undelivered` instead.
-    ///
-    /// Must be called only while no link is active.
-    pub(crate) fn rewind(&self, on_undelivered: impl FnMut(Undelivered<'_>)) {
-        let mut inner = self.inner.lock();
-        let Some(removed) = inner.bulk.rewind() else { return };
-        let texts = inner.names.texts();
-        self.wake_if_capacity(inner);
-        visit_frames([removed.as_ref()].into_iter(), &texts, on_undelivered);
-    }
-
-    /// Records the peer's acknowledgement. `received` is the peer's cumulative count of frames.
-    pub(crate) fn acknowledge(&self, received: u64) {
-        self.inner.lock().acks.acknowledge(received);
-    }
-
-    /// Records that the peer has received the frames up to `received` in each lane, and all frames
-    /// written before them.
-    ///
-    /// Only frames written to the peer's current incarnation are affected. A count of 0 carries no
-    /// information about its lane.
-    pub(crate) fn record_answered(&self, received: LaneCounts) {
-        if received == LaneCounts::default() {
-            return;
-        }
-        let mut inner = self.inner.lock();
-        let dequeued = inner.dequeued();
-        let last = [Position::Ordinary(received.ordinary), Position::Bulk(received.bulk)];
-        for position in last {
-            inner.acks.record_answer(position, dequeued);
-        }
-    }
-
-    /// Marks the loss of frames as handled, because their senders have already been notified of a
-    /// failure.
-    pub(crate) fn mark_loss_handled(&self, positions: &[Position]) {
-        let mut inner = self.inner.lock();
-        for &position in positions {
-            inner.mark_loss_handled(position, LossAccounting::Counted);
-        }
-    }
-
-    /// Marks a frame as internal to tellwire, so that its loss is not reported.
-    ///
-    /// The service either resends the message or, for an ask, is notified that the link broke.
-    pub(crate) fn mark_service_frame(&self, position: Position) {
-        self.inner.lock().mark_loss_handled(position, LossAccounting::Ignored);
-    }
-
-    /// Returns the number of handled losses that were reported since the last call.
-    pub(crate) fn take_handled_losses(&self) -> u64 {
-        self.inner.lock().acks.take_handled_losses()
-    }
-
-    /// Reconciles all earlier links with the peer's receive count, and returns the number of lost
-    /// frames.
-    pub(crate) fn reconcile(&self, received: u64) -> u64 {
-        let mut inner = self.inner.lock();
-        let lost = inner.acks.reconcile(received);
-        inner.count_lost(lost)
-    }
-
-    /// Treats every unacknowledged written frame as lost, and returns the number of newly lost
-    /// frames.
-    pub(crate) fn mark_unacked_lost(&self) -> u64 {
-        let mut inner = self.inner.lock();
-        let lost = inner.acks.mark_unacked_lost();
-        inner.count_lost(lost)
-    }
-
-    /// Returns the number of written frames that the peer did not accept, after the peer has sent
-    /// its final receive count.
-    ///
-    /// The outcome of these frames is known, so they are not counted as possibly lost.
-    pub(crate) fn mark_unacked_refused(&self) -> u64 {
-        self.inner.lock().acks.mark_unacked_lost()
-    }
-
-    /// Marks all written frames as received. Called after both sides have sent a goodbye.
-    pub(crate) fn mark_all_received(&self) {
-        self.inner.lock().acks.mark_all_received();
-    }
-
-    /// Resets acknowledgement tracking for a new incarnation of the peer, and holds the queued
-    /// tells until the new incarnation grants credit.
-    pub(crate) fn new_incarnation(&self) -> IncarnationChange {
-        let lost = self.mark_unacked_lost();
-        let mut inner = self.inner.lock();
-        inner.acks.reset();
-        let asks = inner.hold_all();
-        inner.reset_credit();
-        // The new incarnation would misinterpret acknowledgements and ask failures that were meant
-        // for the old incarnation.
-        inner.control.clear();
-        inner.control_frames = 0;
-        IncarnationChange { lost, asks }
-    }
-
-    /// Refuses further tells, replies and gossip. Queued frames remain for the writer or for
-    /// `discard`.
-    pub(crate) fn close(&self) {
-        self.inner.lock().is_closed = true;
-        self.capacity_available.notify_waiters();
-        self.demand.wake();
-    }
-
-    /// Empties the outbox, and passes each queued tell and reply to `on_undelivered` with its
-    /// dictionary ids resolved.
-    ///
-    /// Returns the total number of frames that have been taken or discarded from each lane.
-    pub(crate) fn discard(&self, on_undelivered: impl FnMut(Undelivered<'_>)) -> LaneCounts {
-        let mut inner = self.inner.lock();
-        inner.refund();
-        inner.acks.unmark_unwritten();
-        let held = inner.flow.drain();
-        let ordinary = inner.ordinary.drain();
-        let bulk = inner.bulk.drain();
-        inner.control.clear();
-        inner.control_frames = 0;
-        self.release_overflow(&mut inner);
-        let dequeued = inner.dequeued();
-        let texts = inner.names.texts();
-        drop(inner);
-        self.capacity_available.notify_waiters();
-        visit_frames(
-            ordinary.iter().chain(bulk.iter().map(Arc::as_ref)).chain(&held),
-            &texts,
-            on_undelivered,
-        );
-        dequeued
-    }
-
     /// Returns the text for a dictionary id of this outbox.
     #[cfg(feature = "admin")]
-    pub(crate) fn text(&self, id: wire::TextId) -> Option<String> {
-        Some(self.inner.lock().names.text(wire::TextRef::Id(id)).to_owned())
+    pub(crate) fn text(&self, id: TextId) -> Option<String> {
+        Some(self.inner.lock().names.text(TextRef::Id(id)).to_owned())
     }
 
     /// Returns a snapshot of the outbox's metrics.
@@ -590,26 +324,6 @@ impl Outbox {
         pushed
     }
 
-    fn append_control(
-        &self,
-        limit: usize,
-        encode: impl FnOnce(&mut Vec<u8>) -> Result<(), frame::FrameFault>,
-    ) -> Result<(), OfferError> {
-        // Control frames are accepted even after `close`, because the node must keep reporting
-        // refused messages until it has sent its goodbye.
-        let mut inner = self.inner.lock();
-        if inner.control.len() >= limit {
-            return Err(OfferError::Full);
-        }
-        let was_empty = inner.is_empty();
-        encode(&mut inner.control).map_err(|_| OfferError::Unframeable)?;
-        inner.control_frames += 1;
-        if was_empty {
-            self.wake_now(inner);
-        }
-        Ok(())
-    }
-
     /// Wakes the writer, or the driver if no link is active. Needed only if the outbox was empty.
     #[cold]
     fn wake_now(&self, inner: MutexGuard<'_, Lanes>) {
@@ -643,23 +357,6 @@ impl Outbox {
         drop(inner);
         if has_capacity || may_resume {
             self.capacity_available.notify_waiters();
-        }
-    }
-}
-
-/// Passes each tell and reply in `unwritten` to `on_undelivered`.
-fn visit_frames<'a>(
-    unwritten: impl Iterator<Item = &'a Vec<u8>>,
-    texts: &[String],
-    mut on_undelivered: impl FnMut(Undelivered<'_>),
-) {
-    for bytes in unwritten {
-        let mut rest = bytes.as_slice();
-        while let Some((raw, remaining)) = wire::split_frame(rest) {
-            if let Some(undelivered) = Undelivered::parse(raw, texts) {
-                on_undelivered(undelivered);
-            }
-            rest = remaining;
         }
     }
 }

@@ -3,11 +3,13 @@ use std::future::Future;
 
 use std::sync::atomic::AtomicU16;
 
+use super::acks::LaneCounts;
 use super::*;
-use crate::association::control::Amount;
+use crate::association::control::{Amount, ControlPdu};
 use crate::format::Descriptor;
 use crate::settings::Settings;
 use crate::trace::Trace;
+use crate::{frame, wire};
 
 /// Returns an outbox with practically unlimited credit.
 fn outbox() -> Outbox {
