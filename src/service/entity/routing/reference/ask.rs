@@ -16,6 +16,16 @@ use crate::service::routing::message::Askable;
 use crate::service::routing::retry::{IndeterminateAsk, is_receiver_gone, may_have_started};
 use crate::service::routing::{RouteAskError, RouteError};
 
+/// The attempts of one ask, which share its timeout.
+struct Attempts<'a> {
+    entity: &'a EntityRef,
+    wait: Duration,
+    deadline: Instant,
+    backoff: Backoff,
+    last_error: Option<AskError>,
+    lost: IndeterminateAsk,
+}
+
 impl EntityRef {
     pub(in crate::service) async fn ask_message<M, R>(
         &self,
@@ -28,32 +38,20 @@ impl EntityRef {
         if !self.is_for_reads && self.is_calling_entity() {
             return Err(AskError::SelfAsk.into());
         }
-        let deadline = deadline_after(wait);
-        // A client is not notified of handoffs, and each failed attempt is a dead letter at its
-        // host, so only a client backs off.
-        let max_delay = if self.is_via() { MAX_RETRY_DELAY } else { MIN_RETRY_DELAY };
-        let mut backoff = Backoff::new(MIN_RETRY_DELAY, max_delay);
-        let mut last_error = None;
-        let mut lost = IndeterminateAsk::default();
+        let mut attempts = Attempts::new(self, wait);
         // The whole timeout remains for a first attempt that has a route at once.
         let mut unspent = Some(wait).filter(|wait| !wait.is_zero());
         loop {
             // Subscribe first, so that no change after the choice of the route is missed.
             let changes = self.router.as_ref().map(|router| router.changes.subscribe());
-            let ready = self.ready_route()?.zip(unspent.take());
-            let (route, remaining) = if let Some((route, unspent)) = ready {
-                (Some(route), unspent)
-            } else {
-                let route = Box::pin(self.wait_for_route(deadline)).await?;
-                (route, deadline.saturating_duration_since(now()))
-            };
-            let Some(route) = route else {
-                return Err(lost.or(last_error.map_or_else(|| self.no_owner(), RouteAskError::Ask)));
+            let (route, remaining) = match self.ready_route()?.zip(unspent.take()) {
+                Some(ready) => ready,
+                None => Box::pin(attempts.next_route()).await?,
             };
             // A queued ask cannot be withdrawn, and would reach the next process at that address.
             // Only an ask that has not been queued can still go to another owner.
             if self.via.is_none() && !route.peer().is_linked() {
-                Box::pin(self.wait_for_link(&route, deadline)).await;
+                Box::pin(self.wait_for_link(&route, attempts.deadline)).await;
                 continue;
             }
             let answer = tokio::select! { biased;
@@ -61,23 +59,11 @@ impl EntityRef {
                 // The entity has a new owner, and the old owner will never fail the ask.
                 () = self.moved_from(&route, changes) => Err(AskError::Failed(Reason::LinkLost)),
             };
-            match answer {
+            let delay = match answer {
                 Ok(reply) => return Ok(reply),
-                // The host that the client was given does not run this kind.
-                Err(AskError::Failed(Reason::UnknownPath)) if self.via.is_some() => {
-                    return Err(lost.or(RouteAskError::NoHost { kind: self.name.to_string() }));
-                }
-                Err(error)
-                    if is_receiver_gone(&error)
-                        && (self.repeats_lost_asks || !may_have_started(&error)) =>
-                {
-                    lost.record(&error);
-                    last_error = Some(error);
-                    drop(timeout(backoff.next_delay().min(remaining), self.changed()).await);
-                }
-                Err(AskError::Timeout(_)) => return Err(AskError::Timeout(wait).into()),
-                Err(error) => return Err(lost.or(error.into())),
-            }
+                Err(error) => attempts.retry_delay(error)?,
+            };
+            drop(timeout(delay.min(remaining), self.changed()).await);
         }
     }
 
@@ -172,6 +158,50 @@ impl EntityRef {
             RouteAskError::NoHome { kind: self.name.to_string() }
         } else {
             self.no_host().into()
+        }
+    }
+}
+
+impl<'a> Attempts<'a> {
+    fn new(entity: &'a EntityRef, wait: Duration) -> Self {
+        // A client is not notified of handoffs, and each failed attempt is a dead letter at its
+        // host, so only a client backs off.
+        let max_delay = if entity.is_via() { MAX_RETRY_DELAY } else { MIN_RETRY_DELAY };
+        Self {
+            entity,
+            wait,
+            deadline: deadline_after(wait),
+            backoff: Backoff::new(MIN_RETRY_DELAY, max_delay),
+            last_error: None,
+            lost: IndeterminateAsk::default(),
+        }
+    }
+
+    /// Waits for the route of the next attempt, and returns the route with the remaining time.
+    async fn next_route(&mut self) -> Result<(Arc<RemoteRef>, Duration), RouteAskError> {
+        let Some(route) = self.entity.wait_for_route(self.deadline).await? else {
+            let last = self.last_error.take().map(RouteAskError::Ask);
+            return Err(self.lost.or(last.unwrap_or_else(|| self.entity.no_owner())));
+        };
+        Ok((route, self.deadline.saturating_duration_since(now())))
+    }
+
+    /// Records a failed attempt. Returns the delay before the next attempt, or the error of the
+    /// whole ask if it must not be retried.
+    fn retry_delay(&mut self, error: AskError) -> Result<Duration, RouteAskError> {
+        let may_repeat = self.entity.repeats_lost_asks || !may_have_started(&error);
+        match error {
+            // The host that the client was given does not run this kind.
+            AskError::Failed(Reason::UnknownPath) if self.entity.via.is_some() => {
+                Err(self.lost.or(RouteAskError::NoHost { kind: self.entity.name.to_string() }))
+            }
+            error if is_receiver_gone(&error) && may_repeat => {
+                self.lost.record(&error);
+                self.last_error = Some(error);
+                Ok(self.backoff.next_delay())
+            }
+            AskError::Timeout(_) => Err(AskError::Timeout(self.wait).into()),
+            error => Err(self.lost.or(error.into())),
         }
     }
 }
