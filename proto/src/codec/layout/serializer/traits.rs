@@ -180,7 +180,7 @@ impl SerializeSeq for Parts<'_, '_> {
 }
 
 /// The serializer for the entries of a map.
-struct Entries<'w, 'a> {
+pub(super) struct Entries<'w, 'a> {
     parts: Parts<'w, 'a>,
     /// The digest of the latest key.
     key: Digest,
