@@ -1,14 +1,16 @@
 //! Completion port: delivers the results of Tokio tasks to a Python event loop or to a blocked
 //! thread.
 
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::io::{ErrorKind, Read, Write};
 use std::ops::Deref;
 use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -109,7 +111,11 @@ impl CompletionQueue {
 
 /// The completion port of an event loop.
 #[pyclass(frozen)]
-pub(crate) struct Port(Arc<CompletionQueue>);
+pub(crate) struct Port {
+    queue: Arc<CompletionQueue>,
+    /// Each task that has not yet offered its message holds a clone.
+    unstarted: Arc<()>,
+}
 
 #[pymethods]
 impl Port {
@@ -120,24 +126,25 @@ impl Port {
         reader.set_nonblocking(true)?;
         let done = Mutex::default();
         let is_signalled = AtomicBool::new(false);
-        Ok(Self(Arc::new(CompletionQueue { done, is_signalled, writer, reader })))
+        let queue = Arc::new(CompletionQueue { done, is_signalled, writer, reader });
+        Ok(Self { queue, unstarted: Arc::default() })
     }
 
     /// Returns the file descriptor that the event loop must watch for readability.
     fn fileno(&self) -> i32 {
-        self.0.reader.as_raw_fd()
+        self.queue.reader.as_raw_fd()
     }
 
     /// Takes all completed operations, as tuples of the id, a success flag, and the value or
     /// exception.
     fn take(&self, py: Python<'_>) -> PyResult<Vec<(u64, bool, Py<PyAny>)>> {
-        match (&self.0.reader).read(&mut [0; 8]) {
+        match (&self.queue.reader).read(&mut [0; 8]) {
             Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error.into()),
             Ok(_) | Err(_) => {}
         }
         // Clear the flag before draining the queue, so that every later entry triggers a signal.
-        self.0.is_signalled.store(false, Ordering::SeqCst);
-        let done = std::mem::take(&mut *self.0.done.lock());
+        self.queue.is_signalled.store(false, Ordering::SeqCst);
+        let done = std::mem::take(&mut *self.queue.done.lock());
         let object = |(number, outcome): (u64, Outcome)| match outcome
             .map_err(|error| error.into_error(py))
             .and_then(|done| done.into_object(py))
@@ -151,7 +158,7 @@ impl Port {
 
 impl Port {
     pub(crate) fn shared(&self) -> &Arc<CompletionQueue> {
-        &self.0
+        &self.queue
     }
 }
 
@@ -190,7 +197,7 @@ pub(crate) fn run(
 ) -> PyResult<Py<PyAny>> {
     let Some(port) = port else { return wait(py, work) };
     let number = next_number();
-    let port = Arc::clone(&port.0);
+    let port = Arc::clone(&port.queue);
     let task = runtime()?.spawn(async move { port.put(number, work.await) });
     let running = Running { number, task: ProcessLocal::new(task.abort_handle()) };
     running.into_py_any(py)
@@ -202,7 +209,46 @@ pub(crate) fn run_traced(
     port: Option<&Port>,
     work: impl Future<Output = Outcome> + Send + 'static,
 ) -> PyResult<Py<PyAny>> {
-    run(py, port, CallerTrace::current(py)?.scope(work))
+    run_message(py, port, Box::pin(CallerTrace::current(py)?.scope(work)))
+}
+
+/// Like [`run_traced`], for a send. Returns `None` if the message was queued without waiting.
+///
+/// The send starts on the calling thread, which saves a round trip to the runtime, unless it would
+/// then overtake a message that the same event loop has passed to the runtime.
+pub(crate) fn run_send(
+    py: Python<'_>,
+    port: Option<&Port>,
+    send: impl Future<Output = Outcome> + Send + 'static,
+) -> PyResult<Py<PyAny>> {
+    let mut send = Box::pin(CallerTrace::current(py)?.scope(send));
+    if port.is_none_or(|port| Arc::strong_count(&port.unstarted) == 1) {
+        let guard = runtime()?.enter();
+        let polled = send.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        drop(guard);
+        if let Poll::Ready(outcome) = polled {
+            if port.is_none() {
+                park_if_exiting(py);
+            }
+            return outcome.map_err(|error| error.into_error(py))?.into_object(py);
+        }
+    }
+    run_message(py, port, send)
+}
+
+/// Like [`run`], but counts `work` as unstarted until its first poll has offered the message.
+fn run_message(
+    py: Python<'_>,
+    port: Option<&Port>,
+    mut work: Pin<Box<impl Future<Output = Outcome> + Send + 'static>>,
+) -> PyResult<Py<PyAny>> {
+    let mut unstarted = port.map(|port| Arc::clone(&port.unstarted));
+    let counted = poll_fn(move |cx| {
+        let polled = work.as_mut().poll(cx);
+        drop(unstarted.take());
+        polled
+    });
+    run(py, port, counted)
 }
 
 fn wait(

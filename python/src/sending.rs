@@ -23,7 +23,7 @@ macro_rules! receiver_methods {
             ) -> PyResult<Py<PyAny>> {
                 let receiver = self.0.get()?.clone();
                 let payload = crate::port::Payload::new(payload);
-                crate::port::run_traced(py, port, async move {
+                crate::port::run_send(py, port, async move {
                     receiver.$send(&wire_name, &payload).await?;
                     Ok(Success::Nothing)
                 })

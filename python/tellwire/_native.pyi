@@ -1,7 +1,8 @@
 """Type stubs for the Rust extension.
 
 An asynchronous operation takes a `port`. With a `Port`, the call starts the operation and returns a
-`Running` handle. With `None`, the call blocks and returns the result.
+`Running` handle, except that a `send` returns `None` if it has queued its message without waiting.
+With `None`, the call blocks and returns the result.
 """
 
 from collections.abc import Callable, Sequence

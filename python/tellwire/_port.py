@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import threading
+import time
 import weakref
 from collections.abc import Callable
 from typing import Any
@@ -13,7 +14,7 @@ from tellwire import _native
 
 _logger = logging.getLogger("tellwire")
 TIME_SLICE = 0.005
-"""The time, in seconds, after which a busy actor yields to other tasks on the event loop."""
+"""The time, in seconds, after which a busy actor or sender yields to other tasks on the event loop."""
 
 
 class Port:
@@ -26,6 +27,8 @@ class Port:
         self.native = _native.Port()
         self.waiting: dict[int, asyncio.Future[Any]] = {}
         self.actors: dict[int, Callable[[], None]] = {}
+        self.yield_at = 0.0
+        """The time after which a send yields to other tasks, although it need not wait."""
         loop.add_reader(self.native.fileno(), self._dispatch)
 
     def _dispatch(self) -> None:
@@ -62,7 +65,13 @@ async def wait(operation: Callable[..., Any], *arguments: object) -> Any:
     """Start a Rust operation and await the result. Cancellation also cancels the operation."""
     loop = asyncio.get_running_loop()
     port = _port_of(loop)
-    running: _native.Running = operation(port.native, *arguments)
+    running: _native.Running | None = operation(port.native, *arguments)
+    if running is None:
+        # The message was queued at once, but a loop of sends must not starve the other tasks.
+        if time.monotonic() > port.yield_at:
+            await asyncio.sleep(0)
+            port.yield_at = time.monotonic() + TIME_SLICE
+        return None
     number = running.number
     port.waiting[number] = future = loop.create_future()
     try:

@@ -201,6 +201,8 @@ class SingleTarget(_Target[M], Generic[M, Reply]):
     async def send(self, message: M) -> None:
         """Queue a message like `tell`, but wait for capacity instead of raising `Full`.
 
+        While there is capacity, the call yields to other tasks only every few milliseconds.
+
         Raises:
             TellError: The message could not be queued.
             MessageError: `message` is not an instance of a declared message class.
