@@ -127,6 +127,8 @@ class Actor:
         """Register the mailbox, and start handling messages on the event loop or on threads."""
         self.node, self._is_stopping, self._free_slots = node, False, self.options.concurrency
         self._ticks.clear()
+        # A task that was cancelled before its first step has not removed itself.
+        self._tasks = {task for task in self._tasks if not task.done()}
         # The caller may be the handler of a request, whose variables must not reach this actor.
         self._variables = node._variables if self.is_async else contextvars.Context()
         self._port = current() if self.is_async else None
@@ -207,7 +209,7 @@ class Actor:
 
     def cancel(self) -> None:
         """Cancel the handlers that are still running on the event loop."""
-        for task in self._tasks:
+        for task in list(self._tasks):
             task.cancel()
 
     def _wake(self, inbox: _native.Inbox) -> None:
@@ -216,8 +218,8 @@ class Actor:
             self._free_slots -= 1
             task = asyncio.get_running_loop().create_task(self._run(inbox))
             # Keep a strong reference, because the event loop holds only weak references to tasks.
+            # The task removes itself, since a callback would cost an iteration of the event loop.
             self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
 
     def _free_slot(self, task: asyncio.Task[None]) -> None:
         """Let another task take over from one whose handler is stuck."""
@@ -265,7 +267,9 @@ class Actor:
                         yield_at = time.monotonic() + TIME_SLICE
         finally:
             self._free_slots += has_slot and task not in self._tasks_without_slot
-            inbox.take(0, handled)
+            self._tasks.discard(task)
+            if handled:
+                inbox.take(0, handled)
 
     def _run_thread(self, inbox: _native.Inbox) -> None:
         """Handle messages sequentially on the current thread, until the actor stops."""
