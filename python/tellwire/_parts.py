@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import functools
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from itertools import chain, repeat
 from typing import Any, NamedTuple
 
@@ -62,9 +62,12 @@ def without_root(value: Any) -> Any:
     return value.root if getattr(type(value), "__pydantic_root_model__", False) else value
 
 
-def field_names(value: Any) -> dict[str, str]:
+def field_names(value: Any) -> Mapping[str, str]:
     """Return the names of a record's fields by their encoded names."""
-    cls = type(value)
+    return _field_names_of(type(value))
+
+
+def _find_field_names(cls: Any) -> Mapping[str, str]:
     if hasattr(cls, "model_fields"):
         return {field.serialization_alias or name: name for name, field in cls.model_fields.items()}
     if hasattr(cls, "__struct_fields__"):
@@ -99,11 +102,12 @@ def parts_of(value: Any, encoded: Any) -> Iterator[tuple[Any, Any]]:
         return
     places = list(encoded) if isinstance(encoded, dict) else range(len(encoded))
     if not isinstance(value, _COLLECTIONS):
-        names = field_names(value)
+        names: Mapping[Any, str] = field_names(value)
         yield from ((key, getattr(value, names[key])) for key in places if key in names)
     elif len(value) == len(encoded):
         yield from zip(places, value.values() if isinstance(value, dict) else value, strict=True)
 
 
+_field_names_of: Callable[[Any], Mapping[str, str]] = functools.cache(_find_field_names)
 _COLLECTIONS = (dict, list, tuple, deque, set, frozenset)
 _PRIMITIVES = frozenset([str, int, float, bool, bytes, type(None)])

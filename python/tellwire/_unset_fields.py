@@ -8,6 +8,7 @@ and no encoder chooses for a short text.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
 from msgspec import Raw, ValidationError, msgpack
@@ -17,16 +18,18 @@ from tellwire._parts import field_names, is_flat, parts_of, without_root
 
 def mark_unset(value: Any, dumped: Any) -> Any:
     """Return the dump of a value for the encoder, with the unset fields marked at any depth."""
+    if not isinstance(dumped, (dict, list)):
+        return dumped
     value = without_root(value)
-    if is_flat(value) or not isinstance(dumped, (dict, list)):
+    if not is_flat(dumped):
+        for place, part in parts_of(value, dumped):
+            dumped[place] = mark_unset(part, dumped[place])
+    names = _model_fields(value)
+    if not names or not isinstance(dumped, dict):
         return dumped
-    for place, part in parts_of(value, dumped):
-        dumped[place] = mark_unset(part, dumped[place])
-    unset = {
-        key for key, name in _model_fields(value).items() if name not in value.model_fields_set
-    }
-    if not unset or not isinstance(dumped, dict):
+    if (assigned := value.model_fields_set).issuperset(names.values()):
         return dumped
+    unset = {key for key, name in names.items() if name not in assigned}
     chunks = [_MAP_32, len(dumped).to_bytes(4, "big")]
     for key, part in dumped.items():
         chunks += [_marked(key) if key in unset else msgpack.encode(key), msgpack.encode(part)]
@@ -57,8 +60,8 @@ def _marked(key: str) -> bytes:
     return _MARK + len(text := key.encode()).to_bytes(2, "big") + text
 
 
-def _model_fields(value: Any) -> dict[str, str]:
-    return field_names(value) if hasattr(type(value), "model_fields") else {}
+def _model_fields(value: Any) -> Mapping[str, str]:
+    return field_names(value) if hasattr(type(value), "model_fields_set") else {}
 
 
 _MARK = b"\xdb\x00\x00"

@@ -9,7 +9,6 @@ from __future__ import annotations
 import enum
 import functools
 import typing
-from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar, Union
@@ -59,18 +58,14 @@ else:
 """A reply that corresponds to Rust's `Result<T, E>`, written as `Result[Receipt, str]`."""
 
 
-def composite_formats(value: Any, hint: Any) -> list[Format]:
+def composite_formats(value: Any, hint: Any) -> tuple[Format, ...]:
     """Return the formats of a list, `Ok` or `Err`. `hint` is the declared type, if any."""
     origin = list if isinstance(value, list) else type(value)
     if origin is list:
         hint = next((part for part in members_of(hint) if typing.get_origin(part) is list), hint)
     is_declared = any(typing.get_origin(part) is origin for part in (hint, *members_of(hint)))
     expression = (_expression(hint) if is_declared else None) or _infer(value)
-    digest = _native.composite_hash(expression)
-    formats = [
-        Format(codec, f"{prefix}{digest}", functools.partial(_encode, codec), bytes)
-        for prefix, codec in _PREFIXES.items()
-    ]
+    formats = _formats_of(expression)
     # A message with bytes has no JSON format.
     return formats if _has_json(value) else formats[:1]
 
@@ -113,6 +108,15 @@ def read_declared(answer: Any, expected: Any, hint: Any) -> Any:
         with suppress(UnexpectedReply):
             return read_reply(answer, hint)
     return read_reply(answer, expected)
+
+
+@functools.lru_cache(maxsize=256)
+def _formats_of(expression: str) -> tuple[Format, ...]:
+    digest = _native.composite_hash(expression)
+    return tuple(
+        Format(codec, f"{prefix}{digest}", functools.partial(_encode, codec), bytes)
+        for prefix, codec in _PREFIXES.items()
+    )
 
 
 def _expected_format(kind: Kind, fmt: Format, expected: Any) -> Format:
@@ -215,8 +219,12 @@ def _infer(value: Any) -> str:
 
 def _annotation_with(digest: str) -> Any:
     """Return the simple composite type with this hash, for a caller that names no reply type."""
-    parts = [(kind.name, kind.type) for kind in declared()]
-    parts += [(name, cls) for cls, name in _PRIMITIVES.items()]
+    return _find_annotation(digest, tuple((kind.name, kind.type) for kind in declared()))
+
+
+@functools.lru_cache(maxsize=256)
+def _find_annotation(digest: str, messages: tuple[tuple[str, Any], ...]) -> Any:
+    parts = [*messages, *((name, cls) for cls, name in _PRIMITIVES.items())]
     parts += [(f"{sign}{bits}", int) for sign in "iu" for bits in (8, 16, 32, 64)]
     result: Any = Result
     sequence: Any = list
@@ -233,19 +241,18 @@ def _annotation_with(digest: str) -> Any:
     raise UnexpectedReply("the reply is a list, an optional or a result; pass its type to `ask`")
 
 
-def leaves(value: Any) -> Iterator[Any]:
-    """Yield the values inside a composite, at any depth."""
-    if isinstance(value, list):
-        for item in value:
-            yield from leaves(item)
-    elif isinstance(value, (Ok, Err)):
-        yield from leaves(value.value if isinstance(value, Ok) else value.error)
-    else:
-        yield value
+def leaves(value: Any) -> list[Any]:
+    """Return the values inside a composite, at any depth."""
+    if isinstance(value, (Ok, Err)):
+        return leaves(value.value if isinstance(value, Ok) else value.error)
+    if not isinstance(value, list):
+        return [value]
+    is_nested = any(issubclass(cls, (list, Ok, Err)) for cls in set(map(type, value)))
+    return [leaf for item in value for leaf in leaves(item)] if is_nested else value
 
 
 def _has_json(value: Any) -> bool:
-    kinds = filter(None, map(kind_of_value, leaves(value)))
+    kinds = filter(None, map(kind_of_class, set(map(type, leaves(value)))))
     return all(len(kind.formats) == len(MODULES) for kind in kinds)
 
 
@@ -263,10 +270,7 @@ def _to_builtins(codec: str, value: Any) -> Any:
     if isinstance(value, enum.Enum) and isinstance(value, (int, str)):
         return value.value
     if isinstance(value, list):
-        names = {kind.name for kind in map(kind_of_value, value) if kind}
-        if len(names) > 1:
-            raise MessageError("a list cannot mix message types; declare a union of tagged Structs")
-        return [_to_builtins(codec, item) for item in value]
+        return _list_to_builtins(codec, value)
     if isinstance(value, Ok):
         return {"Ok": _to_builtins(codec, value.value)}
     if isinstance(value, Err):
@@ -277,6 +281,19 @@ def _to_builtins(codec: str, value: Any) -> Any:
         return value.item()
     text = f"invalid reply type {type(value).__name__}; use an instance of a `@message` class"
     raise MessageError(text)
+
+
+def _list_to_builtins(codec: str, items: list[Any]) -> list[Any]:
+    """Convert a list. Each class is examined once, rather than each item."""
+    classes = set(map(type, items))
+    if classes <= _PRIMITIVES.keys():
+        return list(items)
+    kinds = list(map(kind_of_class, classes))
+    if len({kind.name for kind in kinds if kind}) > 1:
+        raise MessageError("a list cannot mix message types; declare a union of tagged Structs")
+    if len(kinds) == 1 and (kind := kinds[0]):
+        return list(map(msgspec.Raw, map(_format(kind, codec).encode, items)))
+    return [_to_builtins(codec, item) for item in items]
 
 
 def _decode(codec: str, payload: Any, annotation: Any) -> Any:
@@ -295,7 +312,10 @@ def _decode(codec: str, payload: Any, annotation: Any) -> Any:
     (item_type,) = typing.get_args(annotation) if typing.get_origin(annotation) is list else (int,)
     if item_type in _PRIMITIVES:
         return whole_float_decoder(functools.partial(decode, type=annotation), codec)(payload)
-    return [_decode(codec, item, item_type) for item in decode(payload, type=list[msgspec.Raw])]
+    items = decode(payload, type=list[msgspec.Raw])
+    if items and (kind := kind_of_class(item_type)):
+        return list(map(_format(kind, codec).decode, items))
+    return [_decode(codec, item, item_type) for item in items]
 
 
 _PRIMITIVES: dict[Any, str] = {
