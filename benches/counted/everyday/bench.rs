@@ -64,10 +64,8 @@ impl Bench {
         self.clock.set(Clock::Running);
     }
 
-    /// Opens a store in a new file. The clock keeps running, because a store waits for its writer
-    /// thread in a more expensive way if the clock is paused.
+    /// Opens a store in a new file.
     pub fn store(&self) -> Outcome<Store> {
-        self.needs_timers();
         Ok(Store::open(self.directory.path().join("store"))?)
     }
 

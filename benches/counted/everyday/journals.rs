@@ -41,7 +41,7 @@ fn follows(bench: &Bench, count: u64, size: usize) -> Outcome {
         serial += 1;
         let name = format!("billing-{serial}");
         let billing = caller.resolve(counter(&host, &name, &record)?)?;
-        let arrived = expect(count);
+        let arrived = expect(last);
         let follower = journal.follow(&billing).named(&name).start()?;
         arrived.await;
         assert!(follower.when_confirmed(last).await);

@@ -124,6 +124,7 @@ fn reads(bench: &Bench, count: u64, lines: u32) -> Outcome {
 
 /// The figure is for an ask, and for the arrival of the new state at an observer.
 fn observes(bench: &Bench, count: u64, lines: u32) -> Outcome {
+    bench.needs_timers();
     let (pair, _) = start(bench, lines)?;
     let account = pair.caller.entity_of::<Account>("ada");
     let mut states = bench.block_on(account.observe(WAIT))?;
