@@ -37,7 +37,7 @@ fn follows(bench: &Bench, count: u64, size: usize) -> Outcome {
         last = bench.block_on(journal.append_all([&record; 100]))?;
     }
     let mut serial = 0;
-    bench.rounds(count, async |count| {
+    bench.rounds(count, async |_| {
         serial += 1;
         let name = format!("billing-{serial}");
         let billing = caller.resolve(counter(&host, &name, &record)?)?;
