@@ -165,6 +165,7 @@ impl Layout {
 
 impl Node {
     /// Returns the fields of a struct. A unit counts as a struct, so that it can gain fields.
+    #[inline]
     fn fields(&self) -> Option<&[Member]> {
         match self {
             Self::Struct(fields) => Some(fields),

@@ -3,6 +3,9 @@
 //! An application compiles each of its types once for every serializer. This one therefore also
 //! computes the digests by which values are compared, and is not generic. It allocates only at a
 //! disagreement.
+//!
+//! An entity's state passes through this serializer in every turn. An optimized build therefore
+//! inlines the steps of a value that agrees, which turns each field's name into a constant.
 
 mod traits;
 
@@ -22,6 +25,8 @@ pub(super) struct Walker<'a> {
     wants_digest: bool,
     /// The first of the gravest disagreements so far.
     pub(super) disagreement: Option<Disagreement<'a>>,
+    /// How often `disagreement` has been set.
+    revision: usize,
     /// Whether a tuple struct or a tuple variant has had more than two elements.
     pub(super) has_long_tuple: bool,
 }
@@ -56,8 +61,14 @@ pub(super) type Digest = u64;
 
 impl<'a> Walker<'a> {
     pub(super) fn new(out: &'a mut Vec<u8>, layout: Option<&'a Layout>) -> Self {
-        let writer = Writer::new(out, MAX_BYTES);
-        Self { writer, layout, wants_digest: false, disagreement: None, has_long_tuple: false }
+        Self {
+            writer: Writer::new(out, MAX_BYTES),
+            layout,
+            wants_digest: false,
+            disagreement: None,
+            revision: 0,
+            has_long_tuple: false,
+        }
     }
 
     /// The digest leaves out the scalars that `layout` describes.
@@ -75,16 +86,12 @@ impl<'a> Walker<'a> {
         self.layout.map(|layout| layout.node(id))
     }
 
-    #[inline]
-    fn cause(&self) -> Option<Cause> {
-        self.disagreement.as_ref().map(|disagreement| disagreement.cause)
-    }
-
     #[cold]
     fn disagree(&mut self, cause: Cause, member: Option<&'a str>) {
-        if self.cause().is_none_or(|known| known < cause && !matches!(known, Cause::Variant { .. }))
-        {
+        let known = self.disagreement.as_ref().map(|disagreement| disagreement.cause);
+        if known.is_none_or(|known| known < cause && !matches!(known, Cause::Variant { .. })) {
             self.disagreement = Some(Disagreement { cause, path: member.into_iter().collect() });
+            self.revision += 1;
         }
     }
 
@@ -100,12 +107,27 @@ impl<'a> Walker<'a> {
         self.disagree(cause, None);
     }
 
-    /// Adds `member` to the path of a disagreement that has replaced the cause `before`.
-    #[inline]
-    fn extend_path(&mut self, before: Option<Cause>, member: Option<&'static str>) {
-        if let Some(found) = self.disagreement.as_mut().filter(|it| Some(it.cause) != before) {
+    /// Adds `member` to the path of the disagreement.
+    #[cold]
+    fn extend_path(&mut self, member: Option<&'static str>) {
+        if let Some(found) = &mut self.disagreement {
             found.path.extend(member);
         }
+    }
+
+    /// Returns the node of the field at `index`, if `name` is another name of that field.
+    #[cold]
+    fn renamed_field(
+        &mut self,
+        fields: &'a [Member],
+        index: usize,
+        name: Option<&str>,
+    ) -> Option<&'a Node> {
+        let member = name.and_then(|name| find(fields, index, name));
+        if member.is_none() {
+            self.disagree(Cause::Name, None);
+        }
+        self.node(member?.node)
     }
 
     #[inline]
@@ -131,8 +153,8 @@ struct Parts<'w, 'a> {
     written: usize,
     /// The number of parts that the length of a list or a map has promised.
     announced: Option<usize>,
-    /// The name of the variant whose content this is, and the cause that was known at its start.
-    variant: Option<(&'static str, Option<Cause>)>,
+    /// The name of the variant whose content this is, and the walker's revision at its start.
+    variant: Option<(&'static str, usize)>,
     digest: Digest,
 }
 
@@ -147,7 +169,7 @@ enum Expected<'a> {
 
 impl<'w, 'a> Place<'w, 'a> {
     /// Returns what `select` finds in the expected node. If it finds nothing, notes a disagreement.
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn match_layout<T>(&mut self, select: impl FnOnce(&'a Node) -> Option<T>) -> Option<T> {
         let node = self.expected?;
         let selected = select(node);
@@ -185,6 +207,7 @@ impl<'w, 'a> Place<'w, 'a> {
         Ok(hash((scalar as u8, content)))
     }
 
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn open(self, expected: Option<Expected<'a>>) -> Result<Parts<'w, 'a>, WriteError> {
         if self.depth == MAX_DEPTH {
             return Err(WriteError(Box::new(CodecFault::TooDeep { limit: MAX_DEPTH })));
@@ -202,29 +225,33 @@ impl<'w, 'a> Place<'w, 'a> {
         })
     }
 
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn open_repeated(self, ids: Option<[NodeId; 2]>) -> Result<Parts<'w, 'a>, WriteError> {
         let nodes = ids.map(|ids| ids.map(|id| self.walker.node(id)));
         self.open(nodes.map(Expected::Repeated))
     }
 
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn open_newtype(self) -> Result<Parts<'w, 'a>, WriteError> {
         let expected = Expected::Repeated([self.expected; 2]);
         self.open(Some(expected))
     }
 
     /// Writes the tag of an option, and returns the node of its content.
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn option(&mut self, is_some: bool) -> Result<Option<NodeId>, WriteError> {
         self.walker.writer.serialize_bool(is_some)?;
         Ok(self.match_layout(|node| if let Node::Option(id) = node { Some(*id) } else { None }))
     }
 
     /// Writes the index of a variant, and moves to the variant's content.
+    #[inline]
     fn select(
         &mut self,
         name: &'static str,
         index: u32,
         variant: &'static str,
-    ) -> Result<Option<(&'static str, Option<Cause>)>, WriteError> {
+    ) -> Result<Option<(&'static str, usize)>, WriteError> {
         self.walker.writer.serialize_u32(index)?;
         let variants =
             self.match_layout(|node| if let Node::Enum(all) = node { Some(all) } else { None });
@@ -238,27 +265,29 @@ impl<'w, 'a> Place<'w, 'a> {
                 None => self.walker.disagree(Cause::Name, Some(variant)),
             }
         }
-        Ok(Some((variant, self.walker.cause())))
+        Ok(Some((variant, self.walker.revision)))
     }
 }
 
 impl<'a> Parts<'_, 'a> {
     /// Writes the next part, and returns its digest.
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn part<T: Serialize + ?Sized>(
         &mut self,
         field: Option<&'static str>,
         value: &T,
     ) -> Result<Digest, WriteError> {
-        let before = self.walker.cause();
+        let revision = self.walker.revision;
         let expected = self.advance(field);
         let digest = value.serialize(Place { walker: self.walker, expected, depth: self.depth })?;
-        self.walker.extend_path(before, field);
+        if self.walker.revision != revision {
+            self.walker.extend_path(field);
+        }
         Ok(digest)
     }
 
     /// Writes a part whose position matters.
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn ordered<T: Serialize + ?Sized>(
         &mut self,
         field: Option<&'static str>,
@@ -271,30 +300,36 @@ impl<'a> Parts<'_, 'a> {
         Ok(())
     }
 
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn single<T: Serialize + ?Sized>(mut self, value: &T) -> Result<Digest, WriteError> {
         self.ordered(None, value)?;
         Ok(self.close())
     }
 
     /// Returns the node of the next part.
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn advance(&mut self, field: Option<&'static str>) -> Option<&'a Node> {
         let index = self.written;
         self.written += 1;
-        let (id, cause) = match self.expected {
-            Expected::Repeated([even, odd]) => return if index % 2 == 0 { even } else { odd },
-            Expected::Elements(ids) => (ids.get(index).copied(), Cause::Kind),
-            Expected::Fields(fields) => {
-                let member = field.and_then(|field| find(fields, index, field));
-                (member.map(|member| member.node), Cause::Name)
+        match self.expected {
+            Expected::Repeated([even, _]) if index % 2 == 0 => even,
+            Expected::Repeated([_, odd]) => odd,
+            Expected::Elements(ids) => {
+                if index >= ids.len() {
+                    self.walker.disagree(Cause::Kind, None);
+                }
+                self.walker.node(*ids.get(index)?)
             }
-        };
-        if id.is_none() {
-            self.walker.disagree(cause, None);
+            Expected::Fields(fields) => match (fields.get(index), field) {
+                (Some(member), Some(name)) if is_first_name(member, name) => {
+                    self.walker.node(member.node)
+                }
+                _ => self.walker.renamed_field(fields, index, field),
+            },
         }
-        self.walker.node(id?)
     }
 
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn close(self) -> Digest {
         match self.expected {
             Expected::Elements(ids) if self.written < ids.len() => {
@@ -308,8 +343,10 @@ impl<'a> Parts<'_, 'a> {
             }
             Expected::Repeated(_) | Expected::Elements(_) | Expected::Fields(_) => {}
         }
-        if let Some((variant, before)) = self.variant {
-            self.walker.extend_path(before, Some(variant));
+        if let Some((variant, revision)) = self.variant {
+            if self.walker.revision != revision {
+                self.walker.extend_path(Some(variant));
+            }
         }
         self.walker.digest((self.variant.map(|(variant, _)| variant), self.written, self.digest))
     }
@@ -319,8 +356,12 @@ impl<'a> Parts<'_, 'a> {
 #[inline]
 fn find<'a>(members: &'a [Member], index: usize, name: &str) -> Option<&'a Member> {
     let member = members.get(index)?;
-    let is_first_name = member.names.first().is_some_and(|first| first == name);
-    (is_first_name || is_other_name(member, members, name)).then_some(member)
+    (is_first_name(member, name) || is_other_name(member, members, name)).then_some(member)
+}
+
+#[cfg_attr(not(debug_assertions), inline(always))]
+fn is_first_name(member: &Member, name: &str) -> bool {
+    member.names.first().is_some_and(|first| name == first)
 }
 
 /// Returns whether `name` is an alias of `member`, or a spelling that is no name of any member.

@@ -12,6 +12,7 @@ use crate::codec::layout::scalar::Scalar;
 
 macro_rules! scalars {
     ($($method:ident $scalar:ident $type:ty,)*) => {$(
+        #[inline]
         fn $method(self, value: $type) -> Result<Digest, WriteError> {
             self.scalar(Scalar::$scalar, |writer| writer.$method(value))
         }
@@ -37,6 +38,7 @@ impl<'w, 'a> Serializer for Place<'w, 'a> {
         serialize_str Str &str, serialize_bytes Bytes &[u8],
     }
 
+    #[inline]
     fn serialize_unit(self) -> Result<Digest, WriteError> {
         self.scalar(Scalar::Unit, |_| Ok(()))
     }
@@ -45,6 +47,7 @@ impl<'w, 'a> Serializer for Place<'w, 'a> {
         self.serialize_unit()
     }
 
+    #[inline]
     fn serialize_none(mut self) -> Result<Digest, WriteError> {
         self.option(false)?;
         Ok(self.walker.digest(()))
@@ -95,12 +98,14 @@ impl<'w, 'a> Serializer for Place<'w, 'a> {
         Ok(Entries { parts: Parts { announced, ..self.open_repeated(ids)? }, key: 0 })
     }
 
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn serialize_tuple(mut self, _: usize) -> Result<Parts<'w, 'a>, WriteError> {
         let ids =
             self.match_layout(|node| if let Node::Tuple(ids) = node { Some(ids) } else { None });
         self.open(ids.map(|ids| Expected::Elements(ids)))
     }
 
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn serialize_tuple_struct(
         self,
         _: &'static str,
@@ -110,11 +115,13 @@ impl<'w, 'a> Serializer for Place<'w, 'a> {
         self.serialize_tuple(length)
     }
 
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn serialize_struct(mut self, _: &'static str, _: usize) -> Result<Parts<'w, 'a>, WriteError> {
         let fields = self.match_layout(Node::fields);
         self.open(fields.map(Expected::Fields))
     }
 
+    #[inline]
     fn serialize_unit_variant(
         mut self,
         name: &'static str,
@@ -137,6 +144,7 @@ impl<'w, 'a> Serializer for Place<'w, 'a> {
         Parts { variant, ..self.open_newtype()? }.single(value)
     }
 
+    #[inline]
     fn serialize_tuple_variant(
         mut self,
         name: &'static str,
@@ -148,6 +156,7 @@ impl<'w, 'a> Serializer for Place<'w, 'a> {
         Ok(Parts { variant, ..self.serialize_tuple_struct(name, length)? })
     }
 
+    #[inline]
     fn serialize_struct_variant(
         mut self,
         name: &'static str,
@@ -174,6 +183,7 @@ impl SerializeSeq for Parts<'_, '_> {
         Ok(())
     }
 
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn end(self) -> Result<Digest, WriteError> {
         Ok(self.close())
     }
@@ -201,6 +211,7 @@ impl SerializeMap for Entries<'_, '_> {
         Ok(())
     }
 
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn end(self) -> Result<Digest, WriteError> {
         Ok(self.parts.close())
     }
@@ -212,10 +223,12 @@ macro_rules! impl_tuples {
             type Ok = Digest;
             type Error = WriteError;
 
+            #[cfg_attr(not(debug_assertions), inline(always))]
             fn $part<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), WriteError> {
                 self.ordered(None, value)
             }
 
+            #[cfg_attr(not(debug_assertions), inline(always))]
             fn end(self) -> Result<Digest, WriteError> {
                 Ok(self.close())
             }
@@ -235,6 +248,7 @@ macro_rules! impl_structs {
             type Ok = Digest;
             type Error = WriteError;
 
+            #[cfg_attr(not(debug_assertions), inline(always))]
             fn serialize_field<T: Serialize + ?Sized>(
                 &mut self,
                 field: &'static str,
@@ -249,6 +263,7 @@ macro_rules! impl_structs {
                 Ok(())
             }
 
+            #[cfg_attr(not(debug_assertions), inline(always))]
             fn end(self) -> Result<Digest, WriteError> {
                 Ok(self.close())
             }
