@@ -203,7 +203,7 @@ pub(super) async fn write(
         control.append(&mut link_control);
         if context.peer.outbox.take_control_for(context.link, &mut control) {
             let is_empty = control.is_empty();
-            context.peer.write_due_control(&mut control, is_empty);
+            context.peer.write_due_control(context.link, &mut control, is_empty);
         }
     }
 }

@@ -120,7 +120,7 @@ impl<'a> Writer<'a> {
         if batch.is_empty() {
             if peer.outbox.take(*link, batch, defined) {
                 let is_empty = batch.is_empty();
-                peer.write_due_control(&mut batch.control, is_empty);
+                peer.write_due_control(*link, &mut batch.control, is_empty);
             }
             peer.record_ask_positions(batch.asks.drain(..));
         }

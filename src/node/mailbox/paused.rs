@@ -113,7 +113,7 @@ impl<T> Paused<T> {
 impl<T> PeerQueue<T> {
     fn new(peer: Arc<Peer>, source: Arc<TellSource>, first: Delivery<T>, cost: u64) -> Self {
         if let Some(backlog) = source.registered.backlog() {
-            peer.recv_window().withhold(backlog.budget());
+            peer.recv_window().withhold(backlog.budget(), source.registered.local());
         }
         Self { peer, source, messages: VecDeque::from([(first, cost)]) }
     }

@@ -221,6 +221,7 @@ impl Peer {
     ) -> (u64, Vec<ControlPdu>) {
         let mut gate = self.gate();
         (gate.active, gate.peer) = (Some(link), Some(node));
+        self.recv_window().link = Some(link);
         if is_first == IsFirstLink::Yes {
             // The peer may have evicted this node without restarting, in which case the peer counts
             // from zero again.
@@ -258,9 +259,9 @@ impl Peer {
         self.is_ack_due(true) || self.recv_window().is_due()
     }
 
-    /// Appends any due acknowledgement and credit grants to `out`. `is_standalone` indicates that
-    /// the write contains no other frames.
-    pub(crate) fn write_due_control(&self, out: &mut Vec<u8>, is_standalone: bool) {
+    /// Appends any due acknowledgement and credit grants to `out`, which `link` will write.
+    /// `is_standalone` indicates that the write contains no other frames.
+    pub(crate) fn write_due_control(&self, link: LinkId, out: &mut Vec<u8>, is_standalone: bool) {
         // Use the current time, because after an idle period the time of the last read is too old
         // to show that the acknowledgement is overdue.
         let is_overdue =
@@ -268,7 +269,7 @@ impl Peer {
         if is_overdue || self.is_ack_due(is_standalone) {
             append(&ControlPdu::Received { received: self.take_ack() }, out);
         }
-        self.write_due_credit(out);
+        self.write_due_credit(link, out);
     }
 
     /// Returns whether enough messages are unacknowledged to justify a delayed acknowledgement
@@ -281,10 +282,12 @@ impl Peer {
         self.delayed_ack.is_due(self.last_read_nanos.load(Ordering::Relaxed), is_standalone)
     }
 
-    fn write_due_credit(&self, out: &mut Vec<u8>) {
+    fn write_due_credit(&self, link: LinkId, out: &mut Vec<u8>) {
         let (stalls, due) = {
             let mut window = self.recv_window();
-            if !window.is_due() {
+            // The writer of a replaced link may still be running. Whatever it took after the new
+            // link has reported the totals would be lost for good.
+            if !window.is_due() || window.link != Some(link) {
                 return;
             }
             (window.take_stalls(), window.take_due())

@@ -29,10 +29,13 @@
 
 mod stalls;
 mod waiters;
+mod withheld;
 
 use std::sync::Arc;
 
 use self::waiters::Waiters;
+use self::withheld::Withheld;
+use crate::association::LinkId;
 use crate::association::control::{Amount, Grant, Standing};
 use crate::node::outbox::send_window::{AccountId, INITIAL_CREDIT};
 use crate::node::peer::window_share::{TargetWindow, WindowShare};
@@ -47,6 +50,8 @@ pub(crate) struct RecvWindow {
     due: Vec<AccountId>,
     /// The accounts whose latest list of stalled targets has not been sent to the peer yet.
     due_stalls: Vec<AccountId>,
+    /// The link that was activated last, whose writer sends what is due.
+    pub(super) link: Option<LinkId>,
     /// Whether the peer holds its tells to stalled targets.
     may_stall: bool,
     /// A counter of the peer's incarnations, so that messages left over from an old incarnation are
@@ -60,8 +65,8 @@ pub(crate) struct RecvWindow {
     max_window: u64,
     /// The remaining pool of messages by which windows may exceed their shares.
     spare: u64,
-    /// The windows of the targets for which the peer currently receives no credit.
-    withheld: Vec<Arc<TargetWindow>>,
+    /// The targets for which the peer currently receives no credit.
+    withheld: Vec<Withheld>,
 }
 
 #[derive(Debug, Default)]
@@ -111,6 +116,7 @@ impl RecvWindow {
             accounts: Vec::new(),
             due: Vec::new(),
             due_stalls: Vec::new(),
+            link: None,
             may_stall: false,
             epoch: 0,
             held_bytes: 0,
@@ -153,8 +159,7 @@ impl RecvWindow {
         let held_bytes = self.held_bytes.saturating_add(bytes + BACKLOG_OVERHEAD_BYTES);
         let has_capacity = held_bytes <= self.max_held_bytes;
         let account = self.account(id);
-        let occupied = account.freed.plus(account.waiting);
-        if !has_capacity || !occupied.is_below(account.granted) {
+        if !has_capacity || account.is_exhausted() {
             return None;
         }
         account.waiting = account.waiting.plus(Amount::one(bytes));
@@ -178,8 +183,7 @@ impl RecvWindow {
     /// A quarter of the limit on held bytes is reserved for messages whose mailbox is full.
     pub(crate) fn may_defer(&mut self, id: AccountId, bytes: u64) -> bool {
         let has_capacity = self.held_bytes.saturating_add(bytes) <= self.max_held_bytes / 4 * 3;
-        let account = self.account(id);
-        has_capacity && account.freed.plus(account.waiting).is_below(account.granted)
+        has_capacity && !self.account(id).is_exhausted()
     }
 
     /// Records that a message has left the backlog, and frees the message's credit.
@@ -214,23 +218,6 @@ impl RecvWindow {
     /// Undoes [`charge_paused`](Self::charge_paused).
     pub(crate) fn release_paused(&mut self, cost: u64) {
         self.held_bytes = self.held_bytes.saturating_sub(cost);
-    }
-
-    /// Stops granting credit for a target until a matching call to [`resume`](Self::resume).
-    pub(crate) fn withhold(&mut self, target: &Arc<TargetWindow>) {
-        self.withheld.push(Arc::clone(target));
-    }
-
-    /// Grants the credit that was withheld for a target.
-    pub(crate) fn resume(&mut self, target: &Arc<TargetWindow>) {
-        if let Some(index) = self.withheld.iter().position(|other| Arc::ptr_eq(other, target)) {
-            self.withheld.swap_remove(index);
-        }
-        let accounts = self.accounts.iter().zip(0..).filter(|(account, _)| account.is_for(target));
-        let ids: Vec<_> = accounts.filter_map(|(_, number)| AccountId::new(number)).collect();
-        for id in ids {
-            self.maybe_grant(id);
-        }
     }
 
     /// Returns true if there are grants or lists of stalled targets to send.
@@ -274,9 +261,7 @@ impl RecvWindow {
 
     /// Schedules a grant if one is due and credit is not withheld.
     fn maybe_grant(&mut self, id: AccountId) {
-        let is_withheld =
-            |target| self.accounts.get(id.index()).is_some_and(|account| account.is_for(target));
-        if self.withheld.iter().any(is_withheld) {
+        if !self.withheld.is_empty() && !self.isolate_withheld(id) {
             return;
         }
         self.grant_if_half_free(id);
@@ -331,6 +316,12 @@ impl RecvWindow {
 impl RecvAccount {
     fn is_for(&self, target: &Arc<TargetWindow>) -> bool {
         self.window_share.as_ref().is_some_and(|share| share.belongs_to(target))
+    }
+
+    /// Returns whether the peer has used all of its credit.
+    #[inline]
+    fn is_exhausted(&self) -> bool {
+        !self.freed.plus(self.waiting).is_below(self.granted)
     }
 
     fn should_grant(&self, window: Amount) -> bool {

@@ -31,8 +31,8 @@ impl RecvWindow {
     #[inline]
     pub(super) fn stall_if_exhausted(&mut self, id: AccountId) -> bool {
         let Some(account) = self.accounts.get_mut(id.index()) else { return false };
+        let is_exhausted = account.waiters.is_some() && account.is_exhausted();
         let Some(waiters) = &mut account.waiters else { return false };
-        let is_exhausted = !account.freed.plus(account.waiting).is_below(account.granted);
         let has_stalled = is_exhausted && waiters.stall(account.window.unwrap_or(INITIAL_CREDIT));
         if has_stalled {
             self.schedule_stalls(id);
@@ -53,7 +53,7 @@ impl RecvWindow {
         }
     }
 
-    fn schedule_stalls(&mut self, id: AccountId) {
+    pub(super) fn schedule_stalls(&mut self, id: AccountId) {
         let Some(waiters) = &mut self.account(id).waiters else { return };
         if !std::mem::replace(&mut waiters.is_due, true) {
             self.due_stalls.push(id);

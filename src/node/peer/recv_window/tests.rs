@@ -4,7 +4,9 @@ use proptest::prelude::{Strategy, any};
 use proptest::{collection, prop_assert, prop_oneof, proptest};
 
 use super::*;
+use crate::Settings;
 use crate::node::outbox::send_window::SendWindow;
+use crate::node::peer::Peer;
 
 /// Returns modified settings. The structs are non-exhaustive, so other crates cannot use struct
 /// literals.
@@ -346,4 +348,61 @@ fn new_incarnation_resets_accounts_but_keeps_held_bytes() {
         receiver.account_totals().is_empty(),
         "no message has arrived from the new incarnation"
     );
+}
+
+/// Returns a receiver whose peer obeys `Stalled`, with a path and its shared account.
+fn stalling_receiver() -> (RecvWindow, &'static str, AccountId) {
+    let mut receiver = RecvWindow::new(&settings(1_000));
+    receiver.allow_stalls();
+    (receiver, "/user/a", AccountId::of(TextRef::Literal("/user/a")))
+}
+
+fn stalled_paths(receiver: &mut RecvWindow) -> Vec<String> {
+    receiver.all_stalls().into_iter().flat_map(|stalled| stalled.paths).collect()
+}
+
+#[test]
+fn withheld_target_is_stalled_from_its_last_credit_until_its_last_pause_ends() {
+    let (mut receiver, path, account) = stalling_receiver();
+    let target = TargetWindow::new(window(&settings(1_000)));
+    receiver.withhold(&target, path);
+    receiver.withhold(&target, path);
+    receiver.free(account, messages(INITIAL_CREDIT.messages - 1), Some(&target));
+    assert!(!receiver.is_due());
+    receiver.free(account, messages(1), Some(&target));
+    assert_eq!(receiver.take_due().len(), 1);
+
+    let ticket = receiver.enter_backlog(account, path, 1).unwrap();
+    receiver.leave_backlog(&ticket);
+    receiver.resume(&target);
+    assert_eq!(stalled_paths(&mut receiver), [path]);
+    receiver.resume(&target);
+    assert!(receiver.is_due() && stalled_paths(&mut receiver).is_empty());
+}
+
+#[test]
+fn tells_to_many_paths_wait_without_an_entry_for_each() {
+    let (mut receiver, _, account) = stalling_receiver();
+    let enter = |number| receiver.enter_backlog(account, &format!("/user/{number}"), 1).unwrap();
+    let tickets = Vec::from_iter((0..INITIAL_CREDIT.messages).map(enter));
+    assert!(tickets.iter().filter(|ticket| ticket.waiter.is_some()).count() < 100);
+    receiver.free(account, Amount::default(), None);
+    for ticket in &tickets {
+        receiver.leave_backlog(ticket);
+    }
+    assert!(stalled_paths(&mut receiver).is_empty());
+    assert_eq!(receiver.account(account).settled().messages, INITIAL_CREDIT.messages);
+}
+
+#[test]
+fn only_the_latest_link_takes_the_due_credit() {
+    let peer = Peer::new("mem://a@b:1".parse().unwrap(), &Settings::default(), None, 0);
+    peer.recv_window().free(id(A), INITIAL_CREDIT, None);
+    let link = LinkId::default();
+    let mut out = Vec::new();
+    peer.write_due_control(link, &mut out, false);
+    assert!(out.is_empty());
+    peer.recv_window().link = Some(link);
+    peer.write_due_control(link, &mut out, false);
+    assert!(!out.is_empty());
 }
