@@ -82,7 +82,7 @@ struct ResolvedRoute {
     is_restricted: bool,
     /// The messages and bytes since the last flush. Nonzero if the batch has messages.
     uncharged: Amount,
-    /// The estimated memory of the largest batch, in bytes, if the target is a literal.
+    /// The estimated memory of the largest batch, in bytes.
     peak_bytes: u32,
     /// Whether the route has been used since the last eviction of unused routes.
     is_used: bool,
@@ -142,28 +142,24 @@ impl Routes {
             peak_bytes: 0,
             is_used: true,
         };
-        if target.is_literal() {
-            self.usage.add_route(&resolved);
-        } else {
+        if !target.is_literal() {
             self.targets.exclude(resolved.registered.local(), target);
             if self.len >= MAX_ROUTES {
-                // Clearing is safe, because each route is resolved again on its next message.
-                for routes in self.by_target.iter_mut().take(Slot::IDS) {
-                    *routes = Vec::new();
-                }
-                self.len = 0;
+                self.evict_ids();
             }
         }
+        self.usage.add_route(target, &resolved);
         if self.by_target.len() <= target.index() {
             self.by_target.resize_with(target.index() + 1, Vec::new);
         }
         let Some(routes) = self.by_target.get_mut(target.index()) else { return };
         let before = routes.len();
         routes.retain(|resolved| resolved.manifest != manifest);
-        if !target.is_literal() {
-            self.len += routes.len() + 1 - before;
-        } else if routes.len() >= MAX_TYPES {
+        if routes.len() >= MAX_TYPES {
             routes.clear();
+        }
+        if !target.is_literal() {
+            self.len = self.len + routes.len() + 1 - before;
         }
         routes.reserve_exact(1);
         routes.push(resolved);
@@ -302,8 +298,8 @@ impl Routes {
             if has_many {
                 resolved.route.shrink();
             }
+            self.usage.add_batch(key.target, resolved, batch);
             if let Some(shared) = account.index().checked_sub(Slot::IDS) {
-                self.usage.add_batch(resolved, batch);
                 self.last_flushed.resize(self.last_flushed.len().max(shared + 1), None);
                 if let Some(last) = self.last_flushed.get_mut(shared) {
                     *last = Some(key.target);
@@ -379,11 +375,11 @@ fn find(by_target: &mut [Vec<ResolvedRoute>], key: RouteKey) -> Option<&mut Reso
     by_target.get_mut(target.index())?.iter_mut().find(|resolved| resolved.manifest == manifest)
 }
 
-/// The maximum number of routes per link to targets with an id. The limit is needed because a peer
-/// can define many ids for one actor.
-const MAX_ROUTES: usize = 1024;
-/// The maximum number of routes to one literal target, because a peer can also define many ids for
-/// one manifest.
+/// The maximum number of routes per link to targets with an id, which allows for eight message types
+/// for each id. The limit is needed because a peer can define many ids for one actor.
+const MAX_ROUTES: usize = 8 * Slot::IDS;
+/// The maximum number of routes to one target, because a peer can also define many ids for one
+/// manifest.
 const MAX_TYPES: usize = 128;
 /// The maximum number of routes at which each route keeps its full buffer, which is as large as one
 /// read. With more routes, the buffers are shrunk after each flush.

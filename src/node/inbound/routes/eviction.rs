@@ -1,8 +1,11 @@
-//! The bounds on the routes to literal targets, of which a link may have one for each live actor.
+//! The bounds on the memory of a link's routes.
 //!
-//! A sweep evicts the routes to stopped actors whenever the cache may have doubled, and the unused
-//! routes at an interval. A full cache admits no route, which costs less than replacing routes if
-//! the traffic cycles through more actors than fit.
+//! The routes to targets with an id are few, and are evicted all at once if they exceed a limit.
+//!
+//! A link may have a route to a literal target for each live actor. A sweep evicts the routes to
+//! stopped actors whenever the cache may have doubled, and the unused routes at an interval. A full
+//! cache admits no route, which costs less than replacing routes if the traffic cycles through more
+//! actors than fit.
 
 use std::time::{Duration, Instant};
 
@@ -12,11 +15,13 @@ use crate::association::control::Amount;
 use crate::node::clock::now;
 use crate::node::mailbox::route::MAX_ENCODED;
 
-/// The use of the routes to literal targets since the last sweep.
+/// The use of the routes since the last sweep.
 #[derive(Default)]
 pub(super) struct Usage {
-    /// An upper estimate of the routes' memory, in bytes.
+    /// An upper estimate of the memory of the routes to literal targets, in bytes.
     bytes: usize,
+    /// The same estimate for the routes to targets with an id.
+    id_bytes: usize,
     /// The number of messages that have found no route.
     misses: usize,
     /// The number of targets that the last sweep has kept.
@@ -26,19 +31,27 @@ pub(super) struct Usage {
 }
 
 impl Usage {
-    pub(super) fn add_route(&mut self, route: &ResolvedRoute) {
-        self.bytes += route.cost();
-        self.due.get_or_insert_with(|| now() + IDLE_INTERVAL);
+    pub(super) fn add_route(&mut self, target: Slot, route: &ResolvedRoute) {
+        *self.bytes_for(target) += route.cost();
+        if target.is_literal() {
+            self.due.get_or_insert_with(|| now() + IDLE_INTERVAL);
+        }
     }
 
     /// Accounts for the buffers that a route retains after a batch.
     #[inline]
-    pub(super) fn add_batch(&mut self, route: &mut ResolvedRoute, batch: Amount) {
+    pub(super) fn add_batch(&mut self, target: Slot, route: &mut ResolvedRoute, batch: Amount) {
         let bytes = batch.bytes.min(MAX_ENCODED as u64) + batch.messages * MESSAGE_BYTES;
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-        self.bytes += bytes.saturating_sub(route.peak_bytes) as usize;
-        route.peak_bytes = route.peak_bytes.max(bytes);
+        if bytes > route.peak_bytes {
+            *self.bytes_for(target) += (bytes - route.peak_bytes) as usize;
+            route.peak_bytes = bytes;
+        }
         route.is_used = true;
+    }
+
+    fn bytes_for(&mut self, target: Slot) -> &mut usize {
+        if target.is_literal() { &mut self.bytes } else { &mut self.id_bytes }
     }
 }
 
@@ -63,6 +76,9 @@ impl Routes {
     /// earlier keys become invalid.
     #[inline]
     pub(crate) fn tidy(&mut self) {
+        if self.usage.id_bytes > MAX_BYTES {
+            self.evict_ids();
+        }
         let Some(due) = self.usage.due else { return };
         let now = now();
         if now >= due {
@@ -71,6 +87,16 @@ impl Routes {
         } else if self.usage.bytes > MAX_BYTES {
             self.sweep(|_| true);
         }
+    }
+
+    /// Evicts all routes to targets with an id. All batches must be empty.
+    #[cold]
+    pub(super) fn evict_ids(&mut self) {
+        for routes in self.by_target.iter_mut().take(Slot::IDS) {
+            *routes = Vec::new();
+        }
+        self.len = 0;
+        self.usage.id_bytes = 0;
     }
 
     /// Keeps the open routes to literal targets that `is_kept` selects, as far as they fit.
@@ -92,7 +118,8 @@ impl Routes {
         self.by_target.shrink_to_fit();
         self.last_flushed = Vec::new();
         let kept = self.targets.len();
-        self.usage = Usage { bytes, misses: 0, kept, due: self.usage.due.filter(|_| kept > 0) };
+        let due = self.usage.due.filter(|_| kept > 0);
+        self.usage = Usage { bytes, misses: 0, kept, due, ..self.usage };
     }
 }
 
@@ -117,3 +144,6 @@ const MESSAGE_BYTES: u64 = 128;
 const MIN_MISSES: usize = 256;
 /// The maximum number of literal manifests. Only those of accepted types get a slot.
 const MAX_MANIFESTS: usize = 4096;
+
+#[cfg(test)]
+mod tests;
