@@ -193,6 +193,10 @@ impl FromStr for Address {
                 let host_start = text.len() - host_port.len();
                 Ok(Self(CanonicalText::new(text.into(), scheme, host_start, host, port)))
             }
+            (host, port @ 1..) if is_valid_system => {
+                Ok(Self(CanonicalText::join(scheme, Some(system), &host, port)))
+            }
+            // The port or the system is invalid.
             (host, port) => {
                 Endpoint(CanonicalText::join(scheme, None, &host, port)).with_system(system)
             }
@@ -298,8 +302,13 @@ impl CanonicalText {
     /// Joins validated parts. `host` must be canonical, including the brackets of an IPv6 address.
     fn join(scheme: &str, system: Option<&str>, host: &str, port: u16) -> Arc<Self> {
         let (system, at) = system.map_or(("", ""), |system| (system, "@"));
-        let text = format!("{scheme}://{system}{at}{host}:{port}");
         let host_start = scheme.len() + "://".len() + system.len() + at.len();
+        let digits = port.checked_ilog10().unwrap_or(0) + 1;
+        let mut text = String::with_capacity(host_start + host.len() + 1 + digits as usize);
+        text.extend([scheme, "://", system, at, host, ":"]);
+        for place in (0..digits).rev() {
+            text.extend(char::from_digit(u32::from(port) / 10_u32.pow(place) % 10, 10));
+        }
         Self::new(text.into(), scheme, host_start, host, port)
     }
 

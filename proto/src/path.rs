@@ -17,6 +17,8 @@
 //! actor therefore has a single path, and a string from a peer cannot denote a different path than
 //! it appears to.
 
+mod recent;
+
 use std::fmt;
 use std::str::{self, FromStr, Utf8Error};
 use std::sync::Arc;
@@ -24,6 +26,7 @@ use std::sync::Arc;
 use serde::ser::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use self::recent::parse_address;
 use crate::address::scan::{Alphabet, length_before, split_once};
 use crate::address::{Address, AddressError, Excerpt, deserialize_text};
 
@@ -207,7 +210,7 @@ impl FromStr for ActorPath {
     fn from_str(text: &str) -> Result<Self, PathError> {
         check_length(text.len())?;
         let (address, local) = text.split_at(address_length(text)?);
-        let address = if address.is_empty() { None } else { Some(address.parse()?) };
+        let address = if address.is_empty() { None } else { Some(parse_address(address)?) };
         Self::join(address, local)
     }
 }
@@ -370,7 +373,10 @@ fn check_segments(mut segments: &str, path: &str) -> Result<(), Option<PathError
     for _ in 0..MAX_SEGMENTS {
         let bytes = segments.as_bytes();
         let allowed = SEGMENT.span(bytes);
-        let length = allowed + length_before(&bytes[allowed..], b'/');
+        let length = match &bytes[allowed..] {
+            [] | [b'/', ..] => allowed,
+            forbidden => allowed + length_before(forbidden, b'/'),
+        };
         check_segment(&segments[..length], allowed, path)?;
         let Some(rest) = segments.get(length + 1..) else { return Ok(()) };
         segments = rest;

@@ -16,8 +16,8 @@ const HOSTS: [&str; 5] = [
     "web-1.shop.default.svc.cluster.local",
 ];
 
-/// An address takes two allocations, and the segments take one.
-const PER_PATH: u64 = 3;
+/// The segments take one allocation, and a recent address takes none.
+const PER_PATH: u64 = 1;
 
 /// Returns a short path and a path of the maximum length on each host.
 fn paths() -> impl Iterator<Item = String> {
@@ -62,6 +62,25 @@ fn typed_path_is_encoded_and_decoded_without_temporary_strings() {
     }
 }
 
+#[test]
+fn host_in_another_spelling_takes_one_temporary_string() {
+    for host in ["Web-1.Example", "[2001:DB8:0:0:0:0:0:1]", "[2001:0db8:85a3:08d3:1319:8a2e:1:2]"] {
+        let text = format!("mem://Test@{host}:2551/user/cart");
+        let allocations = measure(|| drop(text.parse::<ActorPath>().unwrap())).count_total;
+        // A new address takes two allocations.
+        assert_eq!(allocations, PER_PATH + 3, "{text}");
+    }
+}
+
+#[test]
+fn path_gets_its_own_address_among_many_recent_ones() {
+    for port in (1..300).chain(1..300) {
+        let text = format!("mem://Test@node:{port}/user/cart");
+        assert_eq!(text.parse::<ActorPath>().unwrap().to_string(), text);
+        assert!(format!("mem://Test@node:0{port}/user/cart").parse::<ActorPath>().is_err());
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn resolving_on_a_known_peer_allocates_only_the_path() {
     let builder = Node::builder("Test").transport(InProcessNetwork::new());
@@ -69,6 +88,7 @@ async fn resolving_on_a_known_peer_allocates_only_the_path() {
     let known: Vec<_> = paths().map(|text| node.resolve(text).unwrap()).collect();
     for (text, known) in paths().zip(known) {
         let resolve = || assert_eq!(node.resolve(&text).unwrap(), known);
+        resolve();
         assert_eq!(measure(resolve).count_total, PER_PATH, "{text}");
     }
 }

@@ -1,6 +1,7 @@
 //! The canonical form of a host: a name, an IPv4 address or an IPv6 address.
 
 use std::borrow::Cow;
+use std::fmt::Write;
 use std::net::Ipv6Addr;
 
 use super::scan::{Alphabet, split_decimal, split_once};
@@ -10,7 +11,7 @@ use super::{AddressError, Excerpt};
 /// borrowed if and only if `host` is already canonical.
 #[inline]
 pub(super) fn canonical_host(host: &str) -> Result<Cow<'_, str>, AddressError> {
-    if inside_brackets(host).map_or_else(|| is_canonical_name(host), is_canonical_ipv6) {
+    if is_canonical(host) {
         return Ok(Cow::Borrowed(host));
     }
     normalize(host).map(Cow::Owned).ok_or_else(|| AddressError::HostInvalid(Excerpt::of(host)))
@@ -28,11 +29,20 @@ fn inside_brackets(host: &str) -> Option<&str> {
 
 #[cold]
 fn normalize(host: &str) -> Option<String> {
-    if inside_brackets(host).is_some() || host.contains(':') {
+    let mut text = String::with_capacity(host.len().max(MAX_IPV6_BYTES));
+    text.push_str(host);
+    text.make_ascii_lowercase();
+    if !is_canonical(&text) {
         let ip = without_brackets(host).parse::<Ipv6Addr>().ok()?;
-        return Some(format!("[{ip}]"));
+        text.clear();
+        write!(text, "[{ip}]").ok()?;
     }
-    Some(host.to_ascii_lowercase()).filter(|name| is_canonical_name(name))
+    Some(text)
+}
+
+#[inline]
+fn is_canonical(host: &str) -> bool {
+    inside_brackets(host).map_or_else(|| is_canonical_name(host), is_canonical_ipv6)
 }
 
 fn is_canonical_name(name: &str) -> bool {
@@ -128,6 +138,8 @@ impl Groups {
 const MAX_NAME_BYTES: usize = 253;
 /// The maximum length of a label in a host name, in bytes (RFC 1035, section 2.3.4).
 const MAX_LABEL_BYTES: usize = 63;
+/// The maximum length of a canonical IPv6 address with its brackets, in bytes.
+const MAX_IPV6_BYTES: usize = 41;
 static LABEL: Alphabet = Alphabet::lower_case_and("_-");
 static HEX: Alphabet = Alphabet::of("0123456789abcdef");
 
@@ -139,7 +151,15 @@ mod tests {
     use proptest::proptest;
     use proptest::test_runner::Config;
 
-    use super::{canonical_host, is_ipv4, normalize};
+    use super::{canonical_host, inside_brackets, is_canonical_name, is_ipv4, without_brackets};
+
+    /// Returns the canonical form without the check for IPv6 addresses that is under test.
+    fn normalize(host: &str) -> Option<String> {
+        if inside_brackets(host).is_some() || host.contains(':') {
+            return Some(format!("[{}]", without_brackets(host).parse::<Ipv6Addr>().ok()?));
+        }
+        Some(host.to_ascii_lowercase()).filter(|name| is_canonical_name(name))
+    }
 
     fn assert_check_agrees_with_normalizer(host: &str) {
         let canonical = canonical_host(host).ok();

@@ -61,7 +61,18 @@ pub(crate) fn split_once<'a, const N: usize>(
 /// Returns the offset of the first `end` in `text`, or the length of `text` if there is none.
 #[inline]
 pub(crate) fn length_before(text: &[u8], end: u8) -> usize {
-    length_until(text, |byte| byte == end)
+    const ONES: u64 = u64::from_le_bytes([1; 8]);
+    let mut rest = text;
+    while let Some((chunk, tail)) = rest.split_first_chunk() {
+        // The lowest set bit of `found` is in the first byte of `difference` that is zero.
+        let difference = u64::from_le_bytes(*chunk) ^ (ONES * u64::from(end));
+        let found = difference.wrapping_sub(ONES) & !difference & (ONES << 7);
+        if found != 0 {
+            return text.len() - rest.len() + found.trailing_zeros() as usize / 8;
+        }
+        rest = tail;
+    }
+    text.len() - rest.len() + rest.iter().position(|&byte| byte == end).unwrap_or(rest.len())
 }
 
 /// Splits a decimal number from the start of `text`. The number has no sign and no leading zero,
@@ -90,4 +101,21 @@ fn length_until(text: &[u8], is_end: impl Fn(u8) -> bool) -> usize {
         rest = tail;
     }
     text.len() - rest.len() + find(rest).unwrap_or(rest.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::length_before;
+
+    #[test]
+    fn search_finds_the_first_match_among_any_other_bytes() {
+        for other in (0..=u8::MAX).filter(|other| *other != b'/') {
+            for (length, first) in (0..20).flat_map(|length| (0..=length).map(move |n| (length, n)))
+            {
+                let is_match = |index| index == first || index == first + 2;
+                let text = (0..length).map(|index| if is_match(index) { b'/' } else { other });
+                assert_eq!(length_before(&Vec::from_iter(text), b'/'), first);
+            }
+        }
+    }
 }
