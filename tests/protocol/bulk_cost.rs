@@ -2,6 +2,7 @@
 //! buffer that is filled element by element grows many times.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
+use std::borrow::Cow;
 use std::fmt::Debug;
 
 use allocation_counter::measure;
@@ -56,6 +57,36 @@ fn fields_are_copied_in_bulk() {
     assert_bulk(&Field { data: Box::<[i8]>::from(vec![-3; LENGTH]) });
     assert_bulk(&Field { data: Some((1_u8, vec![0.5_f32; LENGTH])) });
     assert_bulk(&Field { data: vec![0.25_f64; LENGTH] });
+}
+
+#[test]
+fn other_spellings_are_copied_in_bulk() {
+    assert_bulk(&Field { data: Cow::<[u8]>::Owned(vec![200; LENGTH]) });
+    assert_bulk(&Field { data: Err::<(), _>(Field { data: vec![200_u8; LENGTH] }) });
+}
+
+#[cfg(feature = "json")]
+#[test]
+fn part_of_a_framed_composite_is_copied_in_bulk() {
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Failure;
+
+    impl RemoteMessage for Failure {
+        const MANIFEST: &'static str = "bulk_cost.v1.Failure";
+        type Codec = codec::Json;
+    }
+
+    type Reply = Result<Vec<u8>, Failure>;
+    let reply: Reply = Ok(vec![200; LENGTH]);
+    let framed = &Reply::ENCODINGS[0][0];
+    assert_eq!(framed.codec(), codec::FRAMED);
+    let name = format!("{}:{}", framed.codec(), framed.manifest());
+    let count = allocations(|| {
+        let mut bytes = Vec::with_capacity(64);
+        framed.encode(&reply, &mut bytes).unwrap();
+        assert!(codec::decode_reply::<Reply>(None, &name, &bytes).unwrap() == reply);
+    });
+    assert!(count <= 4, "{count} allocations");
 }
 
 #[test]
