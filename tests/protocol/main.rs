@@ -24,6 +24,7 @@ mod numbers;
 mod path_cost;
 mod sink_cost;
 mod state_cost;
+mod timer_cost;
 mod wire_format;
 
 use tellwire::codec::CodecRegistry;

@@ -157,7 +157,7 @@ impl Own {
         let Ok(value) = catch_unwind(AssertUnwindSafe(make)) else {
             return Some(OwnMessage::Panic);
         };
-        if value.is_none() || self.timers.iter().all(|timer| *timer.name != *name) {
+        if value.is_none() || !self.timers.contains(name) {
             self.change_timers(TimerChange::Cancel(name.into()));
         }
         value.map(OwnMessage::Value)

@@ -48,8 +48,8 @@ pub struct StoredMessage {
 pub(crate) trait EntityHost: Send + Sync {
     fn accepts(&self, message_type: TypeId) -> bool;
     fn accepts_encoded(&self, wire_name: &str, payload: &[u8]) -> bool;
-    /// Counts the running timers of an entity whose names match `filter`.
-    fn count_timers(&self, key: &str, filter: &dyn Fn(&str) -> bool) -> usize;
+    /// Counts the running timers of an entity that have none of the distinct names in `except`.
+    fn count_timers(&self, key: &str, except: &mut dyn Iterator<Item = &str>) -> usize;
     /// Returns the time of the kind's store in milliseconds, or `None` without a store.
     fn store_time(&self) -> Option<u64>;
     /// Returns the entity service's description of the kind's store, or `None` without a store.

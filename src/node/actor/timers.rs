@@ -4,11 +4,13 @@
 //! the mailbox. A cancelled timer therefore has no message in flight, and late ticks cannot pile
 //! up.
 
+mod queue;
+
 use std::any::TypeId;
-use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
+use self::queue::TimerQueue;
 use super::Context;
 use super::effect_error::{EffectError, check_name, encode_payload};
 use crate::codec::{RemoteMessage, decode_stored};
@@ -17,10 +19,9 @@ use crate::node::core::Core;
 use crate::node::mailbox::decode::Convert;
 use crate::time::{Recurrence, Schedule, Timing};
 
-/// The timers of one actor, ordered by due time. The list has no spare capacity, because a node may
-/// have millions of lists with a single timer.
+/// The timers of one actor, ordered by due time.
 #[derive(Debug, Default)]
-pub(crate) struct Timers(Box<[Timer]>);
+pub(crate) struct Timers(TimerQueue);
 
 /// A running timer.
 #[derive(Debug)]
@@ -171,13 +172,11 @@ impl Context {
         if let Some((host, entity)) = self.staged.host().zip(self.entity.as_ref()) {
             let staged = &self.staged.timers;
             let is_start = |change: &&TimerChange| matches!(change, TimerChange::Start(timer) if *timer.name != *name);
-            let is_unchanged =
-                |other: &str| other != name && staged.iter().all(|change| change.name() != other);
             let started = staged.iter().filter(is_start).count();
-            return started + host.count_timers(&entity.key, &is_unchanged);
+            let others = staged.iter().map(TimerChange::name).filter(|other| *other != name);
+            return started + host.count_timers(&entity.key, &mut others.chain([name]));
         }
-        let timers = self.own.iter().flat_map(|own| own.timers.iter());
-        timers.filter(|timer| *timer.name != *name).count()
+        self.own.as_ref().map_or(0, |own| own.timers.count_except([name]))
     }
 
     fn change_timers(&mut self, change: TimerChange) {
@@ -193,27 +192,28 @@ impl Context {
 impl Timers {
     #[cfg(feature = "entities")]
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.0.len() == 0
     }
 
+    #[cfg(feature = "entities")]
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Timer> {
         self.0.iter()
     }
 
-    pub(crate) fn apply(&mut self, change: TimerChange) {
-        self.edit(|timers| {
-            timers.retain(|timer| *timer.name != *change.name());
-            if let TimerChange::Start(timer) = change {
-                insert(timers, timer);
-            }
-        });
+    pub(super) fn contains(&self, name: &str) -> bool {
+        self.0.contains(name)
     }
 
-    fn edit<R>(&mut self, edit: impl FnOnce(&mut Vec<Timer>) -> R) -> R {
-        let mut timers = mem::take(&mut self.0).into_vec();
-        let result = edit(&mut timers);
-        self.0 = timers.into_boxed_slice();
-        result
+    /// Counts the timers that have none of the `names`, which must be distinct.
+    pub(crate) fn count_except<'a>(&self, names: impl IntoIterator<Item = &'a str>) -> usize {
+        self.0.len() - names.into_iter().filter(|name| self.contains(name)).count()
+    }
+
+    pub(crate) fn apply(&mut self, change: TimerChange) {
+        match change {
+            TimerChange::Start(timer) => self.0.insert(timer),
+            TimerChange::Cancel(name) => self.0.remove(&name),
+        }
     }
 
     /// Returns the time at which the next timer is due.
@@ -231,7 +231,7 @@ impl Timers {
             if self.0.first_mut().is_some_and(|timer| timer.recheck(clock)) {
                 return true;
             }
-            self.0.sort_by_key(|timer| timer.due);
+            self.0.reorder_first();
         }
         false
     }
@@ -241,20 +241,18 @@ impl Timers {
     pub(crate) fn pop_due(&mut self, clock: &WallClock) -> Option<TimerMessage> {
         self.recheck(clock).then_some(())?;
         let lateness = now().checked_duration_since(self.next_due()?)?;
-        self.edit(|timers| {
-            let mut timer = timers.remove(0);
-            let Some(repeat) = &mut timer.repeat else { return Some(timer.message) };
+        let mut message = None;
+        self.0.replace_first(|mut timer| {
+            let Some(repeat) = &mut timer.repeat else {
+                message = Some(timer.message);
+                return None;
+            };
             timer.due = repeat.advance(timer.due, lateness, clock);
-            let message = timer.message.clone();
-            insert(timers, if timer.wall.is_some() { timer.following(clock) } else { timer });
-            Some(message)
-        })
+            message = Some(timer.message.clone());
+            Some(if timer.wall.is_some() { timer.following(clock) } else { timer })
+        });
+        message
     }
-}
-
-fn insert(timers: &mut Vec<Timer>, timer: Timer) {
-    timers.reserve_exact(1);
-    timers.insert(timers.partition_point(|other| other.due <= timer.due), timer);
 }
 
 impl Timer {

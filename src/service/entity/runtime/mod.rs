@@ -329,10 +329,10 @@ impl EntityHost for EntityRuntime {
         core.is_some_and(|core| self.decoders.read().decode(&core, wire_name, payload).is_ok())
     }
 
-    fn count_timers(&self, key: &str, filter: &dyn Fn(&str) -> bool) -> usize {
+    fn count_timers(&self, key: &str, except: &mut dyn Iterator<Item = &str>) -> usize {
         let guard = self.lock_shard(crate::service::entity::ids::shard_of(key, self.shard_count()));
         let timers = guard.as_ref().and_then(|local| local.timers.get(key));
-        timers.map_or(0, |timers| timers.iter().filter(|timer| filter(&timer.name)).count())
+        timers.map_or(0, |timers| timers.count_except(except))
     }
 
     fn store_time(&self) -> Option<u64> {
