@@ -67,7 +67,8 @@ pub(crate) fn decode_watching<M: RemoteMessage>(
     format: &str,
     bytes: &[u8],
 ) -> Result<super::Decoded<M>, DecodeError> {
-    let mut decoded = super::decode_unchecked(Usage::Stored, registry, format, bytes)?;
+    let mut decoded =
+        super::Decoder::new(Usage::Stored, registry, format)?.decode_unchecked(bytes)?;
     let check = pending_check::<M>(Usage::Stored, registry, format);
     if let Some(check) = check.filter(|check| check.has_unknown(bytes)) {
         check.apply(bytes)?;

@@ -4,6 +4,7 @@
 //! a format contains the texts of its layouts, and therefore means the same on every node. Stores
 //! keep the wire name apart from the rest of the format.
 
+mod decoder;
 mod description;
 mod dropped;
 mod interned;
@@ -17,6 +18,9 @@ use std::collections::BTreeMap;
 
 use parking_lot::RwLock;
 
+use self::decoder::Decoder;
+#[cfg(feature = "entities")]
+pub(crate) use self::decoder::SeriesDecoder;
 pub(crate) use self::description::{Described, Description};
 #[cfg(any(feature = "entities", feature = "store"))]
 pub(crate) use self::dropped::decode_watching;
@@ -26,7 +30,7 @@ pub(crate) use self::reply::decode_success;
 #[cfg(feature = "entities")]
 pub(crate) use self::state::{State, StateWriter, check_encoded, decode_state, encode_state};
 pub(crate) use crate::codec::format::{Conversion, Descriptor, KeptFields, LocalTypes, Usage};
-use crate::codec::{CodecRegistry, DecodeError, RemoteMessage, decode_reply, stored_format};
+use crate::codec::{CodecRegistry, DecodeError, RemoteMessage, stored_format};
 
 /// A decoded value, with what its conversion has found.
 #[cfg_attr(not(feature = "entities"), allow(dead_code))]
@@ -133,31 +137,7 @@ pub(crate) fn decode_for<M: RemoteMessage>(
     format: &str,
     bytes: &[u8],
 ) -> Result<Decoded<M>, DecodeError> {
-    let decoded = decode_unchecked(usage, registry, format, bytes)?;
-    if let Some(check) = dropped::pending_check::<M>(usage, registry, format) {
-        check.apply(bytes)?;
-    }
-    Ok(decoded)
-}
-
-/// Like [`decode_for`], but does not check the fields of a codec with names.
-fn decode_unchecked<M: RemoteMessage>(
-    usage: Usage,
-    registry: &CodecRegistry,
-    format: &str,
-    bytes: &[u8],
-) -> Result<Decoded<M>, DecodeError> {
-    let conversion = if is_own::<M>(format) {
-        None
-    } else {
-        LocalTypes { registry, own: &[descriptor::<M>()] }.plan_layouts(format, usage)?
-    };
-    let converted = conversion.map(|conversion| conversion.apply(bytes)).transpose()?;
-    let wire_name = wire_name(format);
-    let bytes = converted.as_ref().map_or(bytes, |converted| &converted.bytes);
-    let value = decode_reply(registry.find(wire_name), wire_name, bytes)?;
-    let has_dropped = converted.as_ref().is_some_and(|converted| converted.has_dropped);
-    Ok(Decoded { value, kept: converted.and_then(|converted| converted.kept), has_dropped })
+    Decoder::new(usage, registry, format)?.decode(bytes)
 }
 
 /// Decides how the values of a format are read as an `M`.

@@ -22,6 +22,8 @@ mod literal_cost;
 mod named_crate;
 mod numbers;
 mod path_cost;
+#[cfg(all(feature = "entities", feature = "store"))]
+mod row_cost;
 mod sink_cost;
 mod state_cost;
 mod timer_cost;

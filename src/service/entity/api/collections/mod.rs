@@ -114,14 +114,15 @@ impl<I, V> fmt::Debug for Collection<I, V> {
 impl<I: RowId, V> RowPage<I, V> {
     /// Decodes rows. Returns `None` if an ID is of another type.
     fn decode<S>(
-        rows: impl IntoIterator<Item = (Vec<u8>, S)>,
+        rows: impl IntoIterator<Item = (impl AsRef<[u8]>, S)>,
         has_more: bool,
-        decode: impl Fn(&[u8], S) -> Result<V, DecodeError>,
+        mut decode: impl FnMut(&[u8], S) -> Result<V, DecodeError>,
     ) -> Option<Self> {
-        let row = |(id, stored): (Vec<u8>, S)| {
-            Some(Row { id: I::decode(&id)?, value: decode(&id, stored) })
-        };
-        let entries: Vec<_> = rows.into_iter().map(row).collect::<Option<_>>()?;
+        let mut entries = Vec::new();
+        for (id, stored) in rows {
+            let id = id.as_ref();
+            entries.push(Row { id: I::decode(id)?, value: decode(id, stored) });
+        }
         let next = entries.last().filter(|_| has_more).map(|row| row.id.clone());
         Some(Self { entries, next })
     }

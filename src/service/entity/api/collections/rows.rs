@@ -4,8 +4,8 @@ use std::any::TypeId;
 use std::sync::Arc;
 
 use super::{Collection, RowPage};
-use crate::codec::{DecodeError, RemoteMessage};
-use crate::format::{self, KeptFields, State};
+use crate::codec::RemoteMessage;
+use crate::format::{self, Decoded, KeptFields, SeriesDecoder, Usage};
 use crate::node::actor::effect_error::{check_size, encode_payload};
 use crate::node::core::Core;
 use crate::node::diagnostics::check_round_trip;
@@ -143,16 +143,16 @@ impl<I: RowId, V: RemoteMessage> Rows<'_, I, V> {
         let own = self.cx.staged_ops();
         // Boxed, because the size of a handler's future is paid for with each message.
         let page = Box::pin(view.read(view.current_turn(), collection, range, own)).await?;
-        let decode = |id: &[u8], (format, bytes): EncodedState| -> Result<V, DecodeError> {
-            let State { value, kept } =
-                format::decode_state(&self.cx.core().registry, &format, &bytes)?;
+        let mut decoder = SeriesDecoder::<V>::new(Usage::State, &self.cx.core().registry);
+        let rows = page.rows.iter().map(|(id, (format, bytes))| (id, (format, bytes)));
+        RowPage::decode(rows, page.has_more, |id, (format, bytes)| {
+            let Decoded { value, kept, .. } = decoder.decode(format, bytes)?;
             if let Some(kept) = kept {
                 view.remember(&collection.name, id, kept);
             }
             Ok(value)
-        };
-        RowPage::decode(page.rows, page.has_more, decode)
-            .ok_or_else(|| EffectError::RowIdType { name: name.to_owned() })
+        })
+        .ok_or_else(|| EffectError::RowIdType { name: name.to_owned() })
     }
 }
 
