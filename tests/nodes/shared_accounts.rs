@@ -111,8 +111,9 @@ async fn disturb(network: &Network, sessions: &mut [Session], random: &mut fastr
             14 => network.reset(0, 1).unwrap(),
             15 if random.u8(..3) == 0 => {
                 for session in sessions.iter_mut().filter(|_| random.u8(..5) > 0) {
-                    session.is_stalled.send_replace(true);
-                    session.tell(600, 0);
+                    if !session.is_stalled.send_replace(true) {
+                        session.tell(600, 0);
+                    }
                 }
             }
             _ => sleep(Duration::from_millis(random.u64(..12))).await,
