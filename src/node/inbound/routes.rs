@@ -375,8 +375,8 @@ fn find(by_target: &mut [Vec<ResolvedRoute>], key: RouteKey) -> Option<&mut Reso
     by_target.get_mut(target.index())?.iter_mut().find(|resolved| resolved.manifest == manifest)
 }
 
-/// The maximum number of routes per link to targets with an id, which allows for eight message types
-/// for each id. The limit is needed because a peer can define many ids for one actor.
+/// The maximum number of routes per link to targets with an id, which allows for eight types for
+/// each id. The limit is needed because a peer can define many ids for one actor.
 const MAX_ROUTES: usize = 8 * Slot::IDS;
 /// The maximum number of routes to one target, because a peer can also define many ids for one
 /// manifest.
