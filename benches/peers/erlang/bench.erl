@@ -10,6 +10,7 @@
 -define(ASKS, 20000).
 -define(TEXT_BYTES, 92).
 -define(WINDOW, 64).
+-define(MANY_ACTORS, 10000).
 %% The number of notes per clock sample.
 -define(CLOCK_SAMPLE_INTERVAL, 64).
 %% In milliseconds. The first three values match src/arrivals.rs.
@@ -18,9 +19,9 @@
 -define(DRAIN_TIMEOUT, 60000).
 -define(ASK_TIMEOUT, 10000).
 
-main(["receive"]) ->
-    Notes = spawn_link(fun() -> notes() end),
-    register(notes, Notes),
+main(["receive", Workload]) ->
+    Notes = [spawn_link(fun() -> notes() end) || _ <- lists:seq(1, actors(Workload))],
+    persistent_term:put(notes, Notes),
     {ok, _} = gen_server:start_link({local, echo}, ?MODULE, [], []),
     {ok, Listener} = gen_tcp:listen(0, [{ip, {127, 0, 0, 1}} | options()]),
     {ok, Port} = inet:port(Listener),
@@ -35,6 +36,9 @@ main(["send", Address, ControlAddress, Workload]) ->
     io:format("~s~n", [run(Workload, Node, Control)]),
     halt(0).
 
+actors("many") -> ?MANY_ACTORS;
+actors(_) -> 1.
+
 %% The echo server.
 
 init([]) -> {ok, none}.
@@ -45,17 +49,18 @@ handle_cast(_, State) -> {noreply, State}.
 
 %% The sending side.
 
-run("tells", Node, Control) ->
-    Notes = erpc:call(Node, erlang, whereis, [notes]),
-    %% Send a single tell first, as for the other libraries, so that connection setup is not
-    %% measured.
-    request(Control, "begin 1"),
+run(Workload, Node, Control) when Workload =:= "tells"; Workload =:= "many" ->
+    Notes = erpc:call(Node, persistent_term, get, [notes]),
+    Actors = length(Notes),
+    %% Send one tell to each actor first, as for the other libraries, so that connection setup is
+    %% not measured.
+    request(Control, io_lib:format("begin ~b", [Actors])),
     tell(Notes, 0, 1),
-    [1 | _] = report(Control),
+    [Actors | _] = report(Control),
     request(Control, io_lib:format("begin ~b", [?TELLS])),
     Before = cpu(),
     %% Send from a separate process with its own heap, as an application would.
-    run_concurrently(1, fun() -> tell(Notes, 0, ?TELLS) end),
+    run_concurrently(1, fun() -> tell(Notes, 0, ?TELLS div Actors) end),
     [Arrived, Lost, Reordered, StepsBack, Duplicates, Timed, Nanos, Cpu] = report(Control),
     Used = cpu() - Before,
     Each = fun(Time) -> Time div max(1, Arrived) end,
@@ -80,7 +85,7 @@ run("asks", Node, _Control) ->
 tell(_Notes, Count, Count) ->
     ok;
 tell(Notes, Sequence, Count) ->
-    Notes ! note(Sequence),
+    _ = [Actor ! note(Sequence) || Actor <- Notes],
     tell(Notes, Sequence + 1, Count).
 
 %% Performs an ask, and returns the round-trip time in nanoseconds.
@@ -155,8 +160,9 @@ answer(Sender, Notes, Expected, Before) ->
     case gen_tcp:recv(Sender, 0) of
         {ok, "begin " ++ Count} ->
             Tells = list_to_integer(string:trim(Count)),
-            Notes ! {'begin', self(), Tells},
-            receive ready -> ok end,
+            Each = Tells div length(Notes),
+            _ = [Actor ! {'begin', self(), Each} || Actor <- Notes],
+            _ = [receive ready -> ok end || _ <- Notes],
             ok = gen_tcp:send(Sender, "ready\n"),
             answer(Sender, Notes, Tells, cpu());
         {ok, "report\n"} ->
@@ -180,8 +186,9 @@ answer(Sender, Notes, Expected, Before) ->
 
 %% Waits until all notes have arrived or a timeout expires.
 await_arrivals(Notes, Expected, Started, Changed, Before) ->
-    Notes ! {count, self()},
-    Counted = receive {counted, Counts} -> Counts end,
+    _ = [Actor ! {count, self()} || Actor <- Notes],
+    [Head | Tail] = [receive {counted, Counts} -> Counts end || _ <- Notes],
+    Counted = lists:foldl(fun merge/2, Head, Tail),
     Arrived = element(1, Counted),
     Now = erlang:monotonic_time(millisecond),
     Since = if Arrived =/= Before -> Now; true -> Changed end,
@@ -192,6 +199,18 @@ await_arrivals(Notes, Expected, Started, Changed, Before) ->
             timer:sleep(?POLL_INTERVAL),
             await_arrivals(Notes, Expected, Started, Since, Arrived)
     end.
+
+%% Adds up the counts of two actors.
+merge({0, _, _, _}, Counts) ->
+    Counts;
+merge(Counts, {0, _, _, _}) ->
+    Counts;
+merge(
+    {Arrived1, {Reordered1, Back1, Duplicates1}, First1, {Last1, ByLast1}},
+    {Arrived2, {Reordered2, Back2, Duplicates2}, First2, {Last2, ByLast2}}
+) ->
+    Anomalies = {Reordered1 + Reordered2, Back1 + Back2, Duplicates1 + Duplicates2},
+    {Arrived1 + Arrived2, Anomalies, min(First1, First2), {max(Last1, Last2), ByLast1 + ByLast2}}.
 
 halt_on_eof() ->
     case io:get_line("") of

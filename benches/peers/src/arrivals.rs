@@ -1,11 +1,85 @@
 //! Delivery statistics on the receiver: message count, losses, duplicates, reordering and timing.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use crate::measure;
 
-/// The delivery counters of a run.
+/// The delivery counters of all counting actors.
+pub(crate) struct Tally {
+    actors: Vec<Arc<Arrivals>>,
+    /// The CPU time of this process at the start of the run, in nanoseconds.
+    cpu: AtomicU64,
+}
+
+impl Tally {
+    /// Creates counters for at most `tells` notes, which are spread evenly over the actors.
+    pub(crate) fn new(actors: usize, tells: u64) -> Self {
+        let epoch = Instant::now();
+        let counters = || Arc::new(Arrivals::new(epoch, tells / actors as u64));
+        Self { actors: std::iter::repeat_with(counters).take(actors).collect(), cpu: 0.into() }
+    }
+
+    /// Returns the counters of each actor.
+    pub(crate) fn actors(&self) -> Vec<Arc<Arrivals>> {
+        self.actors.clone()
+    }
+
+    /// Resets the counters for a run of `expected` notes.
+    pub(crate) fn begin(&self, expected: u64) {
+        for actor in &self.actors {
+            actor.begin(expected / self.actors.len() as u64);
+        }
+        self.cpu.store(measure::cpu(), Relaxed);
+    }
+
+    /// Waits until all notes have arrived or a timeout expires, and returns the results.
+    pub(crate) fn report(&self) -> Report {
+        let expected = self.sum(|actor| &actor.expected);
+        let started = Instant::now();
+        let mut last_change = Instant::now();
+        let mut last_count = 0;
+        loop {
+            let arrived = self.sum(|actor| &actor.arrived);
+            if arrived != last_count {
+                last_change = Instant::now();
+                last_count = arrived;
+            }
+            if arrived >= expected
+                || last_change.elapsed() > IDLE_TIMEOUT
+                || started.elapsed() > DRAIN_TIMEOUT
+            {
+                return self.snapshot();
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    fn snapshot(&self) -> Report {
+        let arrived = self.sum(|actor| &actor.arrived);
+        let duplicates = self.sum(|actor| &actor.duplicates);
+        let reached = self.actors.iter().filter(|actor| actor.arrived.load(Relaxed) > 0);
+        let first = reached.clone().map(|actor| actor.first.load(Relaxed)).min();
+        let last = reached.map(|actor| actor.last.load(Relaxed)).max();
+        Report {
+            arrived,
+            lost: (self.sum(|actor| &actor.expected) + duplicates).saturating_sub(arrived),
+            reordered: self.sum(|actor| &actor.reordered),
+            steps_back: self.sum(|actor| &actor.steps_back),
+            duplicates,
+            timed: self.sum(|actor| &actor.arrived_by_last).saturating_sub(1),
+            nanos: last.unwrap_or(0).saturating_sub(first.unwrap_or(0)),
+            cpu: measure::cpu() - self.cpu.load(Relaxed),
+        }
+    }
+
+    fn sum(&self, counter: impl Fn(&Arrivals) -> &AtomicU64) -> u64 {
+        self.actors.iter().map(|actor| counter(actor).load(Relaxed)).sum()
+    }
+}
+
+/// The delivery counters of one actor.
 ///
 /// A single actor writes the counters, so plain atomic loads and stores suffice. Another thread
 /// reads the counters.
@@ -28,17 +102,15 @@ pub struct Arrivals {
     /// (`arrived_by_last`).
     last: AtomicU64,
     arrived_by_last: AtomicU64,
-    /// The CPU time of this process at the start of the run, in nanoseconds.
-    cpu: AtomicU64,
 }
 
 impl Arrivals {
     /// Creates counters for sequence numbers below `sequence_limit`.
-    pub(crate) fn new(sequence_limit: u64) -> Self {
+    fn new(epoch: Instant, sequence_limit: u64) -> Self {
         let words = usize::try_from(sequence_limit / 64 + 1).unwrap_or(usize::MAX);
         let zero = AtomicU64::default;
         Self {
-            epoch: Instant::now(),
+            epoch,
             seen: std::iter::repeat_with(zero).take(words).collect(),
             expected: zero(),
             arrived: zero(),
@@ -50,7 +122,6 @@ impl Arrivals {
             first: zero(),
             last: zero(),
             arrived_by_last: zero(),
-            cpu: zero(),
         }
     }
 
@@ -79,7 +150,7 @@ impl Arrivals {
     }
 
     /// Resets the counters for a run of `expected` notes.
-    pub(crate) fn begin(&self, expected: u64) {
+    fn begin(&self, expected: u64) {
         for word in &self.seen {
             word.store(0, Relaxed);
         }
@@ -90,45 +161,6 @@ impl Arrivals {
             count.store(0, Relaxed);
         }
         self.expected.store(expected, Relaxed);
-        self.cpu.store(measure::cpu(), Relaxed);
-    }
-
-    /// Waits until all notes have arrived or a timeout expires, and returns the results.
-    pub(crate) fn report(&self) -> Report {
-        let expected = self.expected.load(Relaxed);
-        let started = Instant::now();
-        let mut last_change = Instant::now();
-        let mut last_count = 0;
-        loop {
-            let arrived = self.arrived.load(Relaxed);
-            if arrived != last_count {
-                last_change = Instant::now();
-                last_count = arrived;
-            }
-            if arrived >= expected
-                || last_change.elapsed() > IDLE_TIMEOUT
-                || started.elapsed() > DRAIN_TIMEOUT
-            {
-                break;
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        }
-        self.snapshot(expected)
-    }
-
-    fn snapshot(&self, expected: u64) -> Report {
-        let arrived = self.arrived.load(Relaxed);
-        let duplicates = self.duplicates.load(Relaxed);
-        Report {
-            arrived,
-            lost: (expected + duplicates).saturating_sub(arrived),
-            reordered: self.reordered.load(Relaxed),
-            steps_back: self.steps_back.load(Relaxed),
-            duplicates,
-            timed: self.arrived_by_last.load(Relaxed).saturating_sub(1),
-            nanos: self.last.load(Relaxed) - self.first.load(Relaxed),
-            cpu: measure::cpu() - self.cpu.load(Relaxed),
-        }
     }
 
     /// Marks a sequence number as received, and returns whether the number is a duplicate.
@@ -191,12 +223,12 @@ mod tests {
     use super::*;
 
     fn report_for(sequences: &[u64], expected: u64) -> Report {
-        let arrivals = Arrivals::new(100);
-        arrivals.begin(expected);
+        let tally = Tally::new(1, 100);
+        tally.begin(expected);
         for &sequence in sequences {
-            arrivals.count(sequence);
+            tally.actors[0].count(sequence);
         }
-        arrivals.snapshot(expected)
+        tally.snapshot()
     }
 
     #[test]
@@ -238,17 +270,29 @@ mod tests {
     }
 
     #[test]
+    fn each_actor_has_its_own_order() {
+        let tally = Tally::new(2, 100);
+        tally.begin(4);
+        for (actor, sequence) in [(0, 0), (0, 1), (1, 0)] {
+            tally.actors[actor].count(sequence);
+        }
+        let report = tally.snapshot();
+        assert_eq!(
+            (report.arrived, report.lost, report.reordered, report.duplicates),
+            (3, 1, 0, 0)
+        );
+    }
+
+    #[test]
     fn new_run_resets_counters() {
-        let arrivals = Arrivals::new(100);
-        arrivals.begin(2);
-        for sequence in [1, 0] {
-            arrivals.count(sequence);
+        let tally = Tally::new(1, 100);
+        for sequences in [[1, 0], [0, 1]] {
+            tally.begin(2);
+            for sequence in sequences {
+                tally.actors[0].count(sequence);
+            }
         }
-        arrivals.begin(2);
-        for sequence in [0, 1] {
-            arrivals.count(sequence);
-        }
-        let report = arrivals.snapshot(2);
+        let report = tally.snapshot();
         assert_eq!(
             (report.arrived, report.lost, report.reordered, report.duplicates),
             (2, 0, 0, 0)

@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 
 use crate::Failure;
-use crate::arrivals::{Arrivals, Report};
+use crate::arrivals::{Report, Tally};
 
 /// The sender's end of the control connection.
 pub(crate) struct Control(BufReader<TcpStream>);
@@ -42,7 +42,7 @@ impl Control {
 
 /// Prints the receiver's address and the control address, then serves senders sequentially until
 /// standard input closes.
-pub(crate) fn serve(address: &str, arrivals: &Arrivals) -> Result<(), Failure> {
+pub(crate) fn serve(address: &str, tally: &Tally) -> Result<(), Failure> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     println!("{address} {}", listener.local_addr()?);
     std::thread::spawn(|| {
@@ -50,20 +50,20 @@ pub(crate) fn serve(address: &str, arrivals: &Arrivals) -> Result<(), Failure> {
         std::process::exit(i32::from(result.is_err()))
     });
     for stream in listener.incoming() {
-        serve_sender(stream?, arrivals)?;
+        serve_sender(stream?, tally)?;
     }
     Ok(())
 }
 
-fn serve_sender(stream: TcpStream, arrivals: &Arrivals) -> Result<(), Failure> {
+fn serve_sender(stream: TcpStream, tally: &Tally) -> Result<(), Failure> {
     let mut output = stream.try_clone()?;
     for line in BufReader::new(stream).lines() {
         let line = line?;
         if let Some(tells) = line.strip_prefix("begin ") {
-            arrivals.begin(tells.parse()?);
+            tally.begin(tells.parse()?);
             writeln!(output, "ready")?;
         } else {
-            writeln!(output, "{}", format_report(&arrivals.report()))?;
+            writeln!(output, "{}", format_report(&tally.report()))?;
         }
     }
     Ok(())

@@ -2,7 +2,7 @@
 //! output. Each library has its own program, with these commands:
 //!
 //! ```text
-//! PEER receive                           prints "ADDRESS CONTROL", and exits when its input closes
+//! PEER receive WORKLOAD                  prints "ADDRESS CONTROL", and exits when its input closes
 //! PEER send ADDRESS CONTROL WORKLOAD     prints one line of results
 //! ```
 //!
@@ -24,6 +24,7 @@ use tokio::runtime::Builder;
 
 pub use arrivals::Arrivals;
 
+use arrivals::Tally;
 use control::Control;
 
 /// Any error. Every error aborts the run.
@@ -38,21 +39,25 @@ pub trait Peer: Clone + Send + Sync + 'static {
     /// The resources that must stay alive while the receiving side runs.
     type Receiver;
 
-    /// Starts the receiving side, which counts told notes and echoes asked notes. Returns its
-    /// address.
+    /// Starts the receiving side, which echoes asked notes, and has an actor that counts told notes
+    /// for each element of `arrivals`. Returns its address.
     fn receive(
-        arrivals: Arc<Arrivals>,
+        arrivals: Vec<Arc<Arrivals>>,
     ) -> impl Future<Output = Result<(String, Self::Receiver), Failure>> + Send;
 
-    /// Starts the sending side and resolves the actors at `address`.
-    fn connect(address: String) -> impl Future<Output = Result<Self, Failure>> + Send;
+    /// Starts the sending side and resolves the echo and the counting actors at `address`.
+    fn connect(
+        address: String,
+        actors: usize,
+    ) -> impl Future<Output = Result<Self, Failure>> + Send;
 
-    /// Sends the note `sequence` with the library's usual tell, waiting if the library applies
-    /// backpressure.
-    fn tell(&self, sequence: u64) -> impl Future<Output = Result<(), Failure>> + Send;
+    /// Sends the note `sequence` to a counting actor with the library's usual tell, waiting if the
+    /// library applies backpressure.
+    fn tell(&self, actor: usize, sequence: u64)
+    -> impl Future<Output = Result<(), Failure>> + Send;
 
-    /// Sends the note `sequence`, and waits for the receiver's acknowledgement. The default
-    /// implementation returns an error.
+    /// Sends the note `sequence` to the first counting actor, and waits for its acknowledgement.
+    /// The default implementation returns an error.
     fn tell_confirmed(&self, _sequence: u64) -> impl Future<Output = Result<(), Failure>> + Send {
         std::future::ready(Err("this library does not support acknowledged tells".into()))
     }
@@ -76,21 +81,25 @@ pub fn run<P: Peer>() -> Result<(), Failure> {
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let runtime = Builder::new_multi_thread().enable_all().build()?;
     match arguments[..] {
-        ["receive"] => {
-            let arrivals = Arc::new(Arrivals::new(P::TELLS));
-            let (address, receiver) = runtime.block_on(P::receive(Arc::clone(&arrivals)))?;
-            let served = control::serve(&address, &arrivals);
+        ["receive", workload] => {
+            let tally = Tally::new(workload::actors(workload), P::TELLS);
+            let (address, receiver) = runtime.block_on(P::receive(tally.actors()))?;
+            let served = control::serve(&address, &tally);
             drop(receiver);
             served
         }
         ["send", address, control, workload] => {
             let mut control = Control::connect(control)?;
-            let peer = runtime.block_on(P::connect(address.to_owned()))?;
+            let peer =
+                runtime.block_on(P::connect(address.to_owned(), workload::actors(workload)))?;
             println!("{}", workload::run(&runtime, &peer, &mut control, workload)?);
             // Exit explicitly, because some libraries do not shut down on their own.
             std::process::exit(0)
         }
-        _ => Err("usage: receive | send ADDRESS CONTROL tells|yields|window|asks".into()),
+        _ => {
+            Err("usage: receive WORKLOAD | send ADDRESS CONTROL tells|many|yields|window|asks"
+                .into())
+        }
     }
 }
 

@@ -19,31 +19,40 @@ pub(crate) fn run<P: Peer>(
     control: &mut Control,
     workload: &str,
 ) -> Result<String, Failure> {
+    let actors = actors(workload);
+    let in_bursts = |burst| move |count| tell_all(peer.clone(), actors, count, burst);
+    let confirmed = |count| tell_confirmed(peer.clone(), count);
     match workload {
-        "tells" => tells(runtime, control, P::TELLS, |count| tell_all(peer.clone(), count, BURST)),
-        "yields" => tells(runtime, control, P::TELLS, |count| tell_all(peer.clone(), count, 1)),
-        "window" => tells(runtime, control, P::TELLS, |count| tell_confirmed(peer.clone(), count)),
+        "tells" | "many" => tells(runtime, control, actors, P::TELLS, in_bursts(BURST)),
+        "yields" => tells(runtime, control, actors, P::TELLS, in_bursts(1)),
+        "window" => tells(runtime, control, actors, P::TELLS, confirmed),
         "asks" => asks(runtime, peer),
         other => Err(format!("unknown workload `{other}`").into()),
     }
 }
 
-/// Runs `tell` on a task twice: with a single message to warm up, then with `count` messages to
-/// measure.
+/// Returns the number of actors that receive the tells of the named workload.
+pub(crate) fn actors(workload: &str) -> usize {
+    if workload == "many" { MANY_ACTORS } else { 1 }
+}
+
+/// Runs `tell` on a task twice: with one message per actor to warm up, then with `count` messages
+/// to measure.
 fn tells<F>(
     runtime: &Runtime,
     control: &mut Control,
+    actors: usize,
     count: u64,
     tell: impl Fn(u64) -> F,
 ) -> Result<String, Failure>
 where
     F: Future<Output = Result<(), Failure>> + Send + 'static,
 {
-    // Send a single tell first, so that connection setup is not measured.
-    control.begin(1)?;
-    runtime.block_on(runtime.spawn(tell(1)))??;
-    if control.report()?.arrived != 1 {
-        return Err("the warm-up tell did not arrive".into());
+    // Send one tell to each actor first, so that connection setup is not measured.
+    control.begin(actors as u64)?;
+    runtime.block_on(runtime.spawn(tell(actors as u64)))??;
+    if control.report()?.arrived == 0 {
+        return Err("no warm-up tell arrived".into());
     }
     control.begin(count)?;
     let cpu_before = cpu();
@@ -65,13 +74,18 @@ where
     ))
 }
 
-/// Sends `count` tells, and yields after every `burst`. If a library's tell never waits, a sender
-/// without yields would starve the other tasks on its thread.
-async fn tell_all<P: Peer>(peer: P, count: u64, burst: u64) -> Result<(), Failure> {
-    for sequence in 0..count {
-        peer.tell(sequence).await?;
-        if sequence % burst == burst - 1 {
-            tokio::task::yield_now().await;
+/// Sends `count` tells to the actors in turn, and yields after every `burst`. If a library's tell
+/// never waits, a sender without yields would starve the other tasks on its thread.
+async fn tell_all<P: Peer>(peer: P, actors: usize, count: u64, burst: u64) -> Result<(), Failure> {
+    let mut until_yield = burst;
+    for sequence in 0..count / actors as u64 {
+        for actor in 0..actors {
+            peer.tell(actor, sequence).await?;
+            until_yield -= 1;
+            if until_yield == 0 {
+                until_yield = burst;
+                tokio::task::yield_now().await;
+            }
         }
     }
     Ok(())
@@ -137,6 +151,8 @@ async fn ask_concurrently<P: Peer>(peer: P, count: u64) -> Result<f64, Failure> 
     Ok(per_second(asks_per_task * WINDOW as u64, u64::try_from(started.elapsed().as_nanos())?))
 }
 
+/// The number of actors in the `many` workload. It divides `Peer::TELLS` of every library.
+const MANY_ACTORS: usize = 10_000;
 /// The number of tells between yields in the `tells` workload.
 const BURST: u64 = 256;
 /// The maximum number of asks or unacknowledged tells in flight.

@@ -25,7 +25,7 @@ fn main() -> Result<(), Failure> {
 
 #[derive(Clone)]
 struct Atomr {
-    notes: ActorRef<Note>,
+    notes: Arc<[ActorRef<Note>]>,
     echo: ActorRef<Question>,
     pending: PendingAsks,
     /// The path of the actor that receives the replies.
@@ -108,10 +108,12 @@ impl Peer for Atomr {
     const ASKS: u64 = 10_000;
     type Receiver = Arc<RemoteSystem>;
 
-    async fn receive(arrivals: Arc<Arrivals>) -> Result<(String, Self::Receiver), Failure> {
+    async fn receive(arrivals: Vec<Arc<Arrivals>>) -> Result<(String, Self::Receiver), Failure> {
         let system = Arc::new(start("receiver").await?);
-        let notes = Props::create(move || Notes(Arc::clone(&arrivals)));
-        system.expose_actor(system.system.actor_of(notes, "notes")?);
+        for (actor, arrivals) in arrivals.into_iter().enumerate() {
+            let notes = Props::create(move || Notes(Arc::clone(&arrivals)));
+            system.expose_actor(system.system.actor_of(notes, &format!("notes-{actor}"))?);
+        }
         let echo_system = Arc::clone(&system);
         let echo = Props::create(move || Echo {
             system: Arc::clone(&echo_system),
@@ -121,14 +123,15 @@ impl Peer for Atomr {
         Ok((system.local_address.to_string(), system))
     }
 
-    async fn connect(address: String) -> Result<Self, Failure> {
+    async fn connect(address: String, actors: usize) -> Result<Self, Failure> {
         let system = Arc::new(start("sender").await?);
         let pending = PendingAsks::default();
         let shared_pending = Arc::clone(&pending);
         let answers = Props::create(move || Answers(Arc::clone(&shared_pending)));
         system.expose_actor(system.system.actor_of(answers, "answers")?);
         let unresolved = || Failure::from("cannot resolve the actor path");
-        let notes = system.actor_selection(&format!("{address}/user/notes"));
+        let select = |actor| system.actor_selection(&format!("{address}/user/notes-{actor}"));
+        let notes: Option<_> = (0..actors).map(select).collect();
         let echo = system.actor_selection(&format!("{address}/user/echo"));
         Ok(Self {
             notes: notes.ok_or_else(unresolved)?,
@@ -140,8 +143,8 @@ impl Peer for Atomr {
         })
     }
 
-    async fn tell(&self, sequence: u64) -> Result<(), Failure> {
-        self.notes.tell(note(sequence));
+    async fn tell(&self, actor: usize, sequence: u64) -> Result<(), Failure> {
+        self.notes[actor].tell(note(sequence));
         Ok(())
     }
 

@@ -26,7 +26,7 @@ fn main() -> Result<(), Failure> {
 
 #[derive(Clone)]
 struct Kameo {
-    notes: RemoteActorRef<Notes>,
+    notes: Arc<[RemoteActorRef<Notes>]>,
 }
 
 #[derive(Actor, RemoteActor)]
@@ -62,42 +62,63 @@ impl Message<Question> for Notes {
     }
 }
 
+/// Lists the counting actors, which are too many for the library's registry of names.
+#[derive(Actor, RemoteActor)]
+struct Directory(Vec<ActorRef<Notes>>);
+
+#[derive(Serialize, Deserialize)]
+struct List;
+
+#[remote_message]
+impl Message<List> for Directory {
+    type Reply = Vec<RemoteActorRef<Notes>>;
+
+    async fn handle(&mut self, _: List, _: &mut Context<Self, Self::Reply>) -> Self::Reply {
+        let mut list = Vec::new();
+        for notes in &self.0 {
+            list.push(notes.into_remote_ref().await);
+        }
+        list
+    }
+}
+
 impl Peer for Kameo {
     const TELLS: u64 = 50_000;
     const ASKS: u64 = 10_000;
-    type Receiver = ActorRef<Notes>;
+    type Receiver = ActorRef<Directory>;
 
-    async fn receive(arrivals: Arc<Arrivals>) -> Result<(String, Self::Receiver), Failure> {
+    async fn receive(arrivals: Vec<Arc<Arrivals>>) -> Result<(String, Self::Receiver), Failure> {
         let address = start(None).await?;
-        let notes = Notes::spawn(Notes(arrivals));
-        notes.register(NAME).await?;
-        Ok((address.to_string(), notes))
+        let notes = arrivals.into_iter().map(Notes).map(Notes::spawn).collect();
+        let directory = Directory::spawn(Directory(notes));
+        directory.register(NAME).await?;
+        Ok((address.to_string(), directory))
     }
 
-    async fn connect(address: String) -> Result<Self, Failure> {
+    async fn connect(address: String, _actors: usize) -> Result<Self, Failure> {
         start(Some(address.parse()?)).await?;
         for _ in 0..1_000 {
-            if let Ok(Some(notes)) = RemoteActorRef::lookup(NAME).await {
-                return Ok(Self { notes });
+            if let Ok(Some(directory)) = RemoteActorRef::<Directory>::lookup(NAME).await {
+                return Ok(Self { notes: directory.ask(&List).await?.into() });
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         Err("timed out looking up the receiving actor".into())
     }
 
-    async fn tell(&self, sequence: u64) -> Result<(), Failure> {
+    async fn tell(&self, actor: usize, sequence: u64) -> Result<(), Failure> {
         let text = tellwire_peers::text();
-        Ok(self.notes.tell(&Note { sequence, text }).send()?)
+        Ok(self.notes[actor].tell(&Note { sequence, text }).send()?)
     }
 
     async fn tell_confirmed(&self, sequence: u64) -> Result<(), Failure> {
         let text = tellwire_peers::text();
-        Ok(self.notes.tell(&Note { sequence, text }).send_ack().await?)
+        Ok(self.notes[0].tell(&Note { sequence, text }).send_ack().await?)
     }
 
     async fn ask(&self, sequence: u64) -> Result<(), Failure> {
         let text = tellwire_peers::text();
-        let answer = self.notes.ask(&Question { sequence, text }).await?;
+        let answer = self.notes[0].ask(&Question { sequence, text }).await?;
         if answer.sequence == sequence {
             Ok(())
         } else {

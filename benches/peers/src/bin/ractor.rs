@@ -18,7 +18,7 @@ fn main() -> Result<(), Failure> {
 
 #[derive(Clone)]
 struct Ractor {
-    notes: ActorRef<NotesMessage>,
+    notes: Arc<[ActorRef<NotesMessage>]>,
 }
 
 #[derive(RactorClusterMessage)]
@@ -78,28 +78,30 @@ impl Peer for Ractor {
     const ASKS: u64 = 20_000;
     type Receiver = ActorRef<NodeServerMessage>;
 
-    async fn receive(arrivals: Arc<Arrivals>) -> Result<(String, Self::Receiver), Failure> {
-        let (notes, _) = Actor::spawn(None, Notes(arrivals), ()).await?;
-        pg::join(GROUP.to_owned(), vec![notes.get_cell()]);
+    async fn receive(arrivals: Vec<Arc<Arrivals>>) -> Result<(String, Self::Receiver), Failure> {
+        let mut cells = Vec::new();
+        for arrivals in arrivals {
+            cells.push(Actor::spawn(None, Notes(arrivals), ()).await?.0.get_cell());
+        }
+        pg::join(GROUP.to_owned(), cells);
         let (port, server) = start("receiver").await?;
         Ok((format!("127.0.0.1:{port}"), server))
     }
 
-    async fn connect(address: String) -> Result<Self, Failure> {
+    async fn connect(address: String, actors: usize) -> Result<Self, Failure> {
         let (_, server) = start("sender").await?;
         ractor_cluster::client_connect(&server, address).await?;
-        Ok(Self { notes: find_receiver().await?.into() })
+        Ok(Self { notes: find_receivers(actors).await?.into_iter().map(ActorRef::from).collect() })
     }
 
-    async fn tell(&self, sequence: u64) -> Result<(), Failure> {
-        self.notes
+    async fn tell(&self, actor: usize, sequence: u64) -> Result<(), Failure> {
+        self.notes[actor]
             .cast(NotesMessage::Tell(note(sequence)))
             .map_err(|error| error.to_string().into())
     }
 
     async fn ask(&self, sequence: u64) -> Result<(), Failure> {
-        let answer = self
-            .notes
+        let answer = self.notes[0]
             .call(|reply| NotesMessage::Ask(note(sequence), reply), Some(ASK_TIMEOUT))
             .await;
         match answer.map_err(|error| error.to_string())? {
@@ -123,15 +125,16 @@ async fn start(name: &str) -> Result<(u16, ActorRef<NodeServerMessage>), Failure
     Ok((port, server))
 }
 
-/// Waits until the nodes have exchanged their process groups, and returns the receiving actor.
-async fn find_receiver() -> Result<ActorCell, Failure> {
+/// Waits until the nodes have exchanged their process groups, and returns the receiving actors.
+async fn find_receivers(actors: usize) -> Result<Vec<ActorCell>, Failure> {
     for _ in 0..1_000 {
-        if let Some(notes) = pg::get_members(&GROUP.to_owned()).pop() {
-            return Ok(notes);
+        let members = pg::get_members(&GROUP.to_owned());
+        if members.len() == actors {
+            return Ok(members);
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    Err("timed out looking up the receiving actor".into())
+    Err("timed out looking up the receiving actors".into())
 }
 
 fn note(sequence: u64) -> Note {

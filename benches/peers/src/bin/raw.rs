@@ -1,9 +1,9 @@
 //! The baseline of the comparison: the fastest hand-written TCP program that still encodes each
 //! message and passes it through a bounded mailbox to an actor's task.
 //!
-//! A frame is a length, a kind and a bincode payload. Buffers and mailboxes are swapped as a whole,
-//! so a batch takes one lock and one wakeup. The program has no acknowledgements, no flow control
-//! per actor, no timeouts and no protection against hostile input.
+//! A frame is a length, a kind, an actor's number and a bincode payload. Buffers and mailboxes are
+//! swapped as a whole, so a batch takes one lock and one wakeup. The program has no
+//! acknowledgements, no flow control per actor, no timeouts and no protection against hostile input.
 
 #![forbid(unsafe_code)]
 
@@ -40,6 +40,7 @@ struct Note {
 
 struct Frame {
     is_ask: bool,
+    actor: u16,
     note: Note,
 }
 
@@ -69,22 +70,22 @@ impl Peer for Raw {
     const ASKS: u64 = 50_000;
     type Receiver = ();
 
-    async fn receive(arrivals: Arc<Arrivals>) -> Result<(String, ()), Failure> {
+    async fn receive(arrivals: Vec<Arc<Arrivals>>) -> Result<(String, ()), Failure> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?.to_string();
         tokio::spawn(async move { serve(listener.accept().await?.0, arrivals).await });
         Ok((address, ()))
     }
 
-    async fn connect(address: String) -> Result<Self, Failure> {
+    async fn connect(address: String, _actors: usize) -> Result<Self, Failure> {
         let (reader, outbox) = split(TcpStream::connect(address).await?)?;
         let raw = Self { outbox, askers: Arc::default() };
         tokio::spawn(raw.clone().read_replies(reader));
         Ok(raw)
     }
 
-    async fn tell(&self, sequence: u64) -> Result<(), Failure> {
-        let frame = Frame { is_ask: false, note: note(sequence) };
+    async fn tell(&self, actor: usize, sequence: u64) -> Result<(), Failure> {
+        let frame = Frame { is_ask: false, actor: actor.try_into()?, note: note(sequence) };
         self.outbox.bytes.put(|bytes| frame.encode(bytes)).await
     }
 
@@ -93,7 +94,7 @@ impl Peer for Raw {
         let is_alone = {
             let mut askers = lock(&self.askers);
             askers.push_back(asker);
-            let frame = Frame { is_ask: true, note: note(sequence) };
+            let frame = Frame { is_ask: true, actor: 0, note: note(sequence) };
             frame.encode(&mut lock(&self.outbox.bytes.items))?;
             askers.len() == 1
         };
@@ -123,12 +124,22 @@ impl Raw {
     }
 }
 
-async fn serve(socket: TcpStream, arrivals: Arc<Arrivals>) -> Result<(), Failure> {
+async fn serve(socket: TcpStream, arrivals: Vec<Arc<Arrivals>>) -> Result<(), Failure> {
     let (mut reader, outbox) = split(socket)?;
-    let mailbox = Arc::new(Exchange::new(MAILBOX_CAPACITY));
-    tokio::spawn(run_actor(Arc::clone(&mailbox), outbox, arrivals));
+    let mut mailboxes = Vec::new();
+    for arrivals in arrivals {
+        let mailbox = Arc::new(Exchange::new(MAILBOX_CAPACITY));
+        tokio::spawn(run_actor(Arc::clone(&mailbox), Arc::clone(&outbox), arrivals));
+        mailboxes.push(mailbox);
+    }
     let mut frames = Vec::new();
     while reader.read(&mut frames).await? {
+        let [mailbox] = &mailboxes[..] else {
+            for frame in frames.drain(..) {
+                mailboxes[usize::from(frame.actor)].put(|queued| queued.push(frame)).await;
+            }
+            continue;
+        };
         let deliver = |queued: &mut Vec<Frame>| {
             if queued.is_empty() {
                 mem::swap(queued, &mut frames)
@@ -149,14 +160,18 @@ async fn run_actor(
     let mut frames = Vec::new();
     loop {
         mailbox.take(&mut frames, || {}).await;
+        let mut has_replies = false;
         for frame in frames.drain(..) {
             if frame.is_ask {
+                has_replies = true;
                 frame.encode(&mut lock(&outbox.bytes.items))?;
             } else {
                 arrivals.count(frame.note.sequence);
             }
         }
-        outbox.write_now();
+        if has_replies {
+            outbox.write_now();
+        }
     }
 }
 
@@ -173,6 +188,7 @@ impl Frame {
     fn encode(&self, bytes: &mut Vec<u8>) -> Result<(), Failure> {
         let start = bytes.len();
         bytes.extend_from_slice(&[0, 0, 0, 0, self.is_ask.into()]);
+        bytes.extend_from_slice(&self.actor.to_le_bytes());
         let length = u32::try_from(encode_into_std_write(&self.note, bytes, standard())?)?;
         bytes[start..start + 4].copy_from_slice(&length.to_le_bytes());
         Ok(())
@@ -184,12 +200,12 @@ impl Reader {
     async fn read(&mut self, frames: &mut Vec<Frame>) -> Result<bool, Failure> {
         let is_open = self.socket.read_buf(&mut self.buffer).await? > 0;
         let mut rest = &self.buffer[..];
-        while let Some((&[length @ .., kind], body)) = rest.split_first_chunk::<5>()
+        while let Some((&[length @ .., kind, low, high], body)) = rest.split_first_chunk::<7>()
             && let Some((payload, next)) =
                 body.split_at_checked(u32::from_le_bytes(length) as usize)
         {
-            frames
-                .push(Frame { is_ask: kind == 1, note: decode_from_slice(payload, standard())?.0 });
+            let note = decode_from_slice(payload, standard())?.0;
+            frames.push(Frame { is_ask: kind == 1, actor: u16::from_le_bytes([low, high]), note });
             rest = next;
         }
         let consumed = self.buffer.len() - rest.len();

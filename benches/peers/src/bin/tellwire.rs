@@ -16,7 +16,7 @@ fn main() -> Result<(), Failure> {
 
 #[derive(Clone)]
 struct Tellwire {
-    notes: RemoteRef,
+    notes: Arc<[RemoteRef]>,
     echo: RemoteRef,
     _node: Arc<Node>,
 }
@@ -37,25 +37,28 @@ impl Peer for Tellwire {
     const ASKS: u64 = 50_000;
     type Receiver = Node;
 
-    async fn receive(arrivals: Arc<Arrivals>) -> Result<(String, Node), Failure> {
+    async fn receive(arrivals: Vec<Arc<Arrivals>>) -> Result<(String, Node), Failure> {
         let node = start().await?;
-        node.spawn("/user/notes", move |note: Note, _: &mut Context| {
-            arrivals.count(note.sequence);
-            std::future::ready(())
-        })?;
+        for (actor, arrivals) in arrivals.into_iter().enumerate() {
+            node.spawn(format!("/user/notes-{actor}"), move |note: Note, _: &mut Context| {
+                arrivals.count(note.sequence);
+                std::future::ready(())
+            })?;
+        }
         node.spawn("/user/echo", async |note: Note, cx: &mut Context| cx.reply(&note))?;
         Ok((node.address().to_string(), node))
     }
 
-    async fn connect(address: String) -> Result<Self, Failure> {
+    async fn connect(address: String, actors: usize) -> Result<Self, Failure> {
         let node = start().await?;
-        let notes = node.resolve(format!("{address}/user/notes"))?;
+        let resolve = |actor| node.resolve(format!("{address}/user/notes-{actor}"));
+        let notes = (0..actors).map(resolve).collect::<Result<_, _>>()?;
         let echo = node.resolve(format!("{address}/user/echo"))?;
         Ok(Self { notes, echo, _node: Arc::new(node) })
     }
 
-    async fn tell(&self, sequence: u64) -> Result<(), Failure> {
-        Ok(self.notes.send(&note(sequence)).await?)
+    async fn tell(&self, actor: usize, sequence: u64) -> Result<(), Failure> {
+        Ok(self.notes[actor].send(&note(sequence)).await?)
     }
 
     async fn ask(&self, sequence: u64) -> Result<(), Failure> {
