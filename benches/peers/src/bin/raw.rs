@@ -3,7 +3,8 @@
 //!
 //! A frame is a length, a kind, an actor's number and a bincode payload. Buffers and mailboxes are
 //! swapped as a whole, so a batch takes one lock and one wakeup. The program has no
-//! acknowledgements, no flow control per actor, no timeouts and no protection against hostile input.
+//! acknowledgements, no flow control per actor, no timeouts and no protection against hostile
+//! input.
 
 #![forbid(unsafe_code)]
 
