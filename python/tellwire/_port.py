@@ -14,7 +14,7 @@ from tellwire import _native
 
 _logger = logging.getLogger("tellwire")
 TIME_SLICE = 0.005
-"""The time, in seconds, after which a busy actor or sender yields to other tasks on the event loop."""
+"""The time, in seconds, after which a busy actor or sender yields to the other tasks."""
 
 
 class Port:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import enum
 import functools
 import typing
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar, Union
@@ -110,8 +111,7 @@ def read_declared(answer: Any, expected: Any, hint: Any) -> Any:
     return read_reply(answer, expected)
 
 
-@functools.lru_cache(maxsize=256)
-def _formats_of(expression: str) -> tuple[Format, ...]:
+def _make_formats(expression: str) -> tuple[Format, ...]:
     digest = _native.composite_hash(expression)
     return tuple(
         Format(codec, f"{prefix}{digest}", functools.partial(_encode, codec), bytes)
@@ -219,10 +219,9 @@ def _infer(value: Any) -> str:
 
 def _annotation_with(digest: str) -> Any:
     """Return the simple composite type with this hash, for a caller that names no reply type."""
-    return _find_annotation(digest, tuple((kind.name, kind.type) for kind in declared()))
+    return _annotation_of(digest, tuple((kind.name, kind.type) for kind in declared()))
 
 
-@functools.lru_cache(maxsize=256)
 def _find_annotation(digest: str, messages: tuple[tuple[str, Any], ...]) -> Any:
     parts = [*messages, *((name, cls) for cls, name in _PRIMITIVES.items())]
     parts += [(f"{sign}{bits}", int) for sign in "iu" for bits in (8, 16, 32, 64)]
@@ -318,6 +317,8 @@ def _decode(codec: str, payload: Any, annotation: Any) -> Any:
     return [_decode(codec, item, item_type) for item in items]
 
 
+_formats_of: Callable[[str], tuple[Format, ...]] = functools.lru_cache(256)(_make_formats)
+_annotation_of: Callable[[str, Any], Any] = functools.lru_cache(256)(_find_annotation)
 _PRIMITIVES: dict[Any, str] = {
     int: "i64",
     float: "f64",
