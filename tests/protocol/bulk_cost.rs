@@ -65,7 +65,6 @@ fn other_spellings_are_copied_in_bulk() {
     assert_bulk(&Field { data: Err::<(), _>(Field { data: vec![200_u8; LENGTH] }) });
 }
 
-#[cfg(feature = "json")]
 #[test]
 fn part_of_a_framed_composite_is_copied_in_bulk() {
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -73,7 +72,7 @@ fn part_of_a_framed_composite_is_copied_in_bulk() {
 
     impl RemoteMessage for Failure {
         const MANIFEST: &'static str = "bulk_cost.v1.Failure";
-        type Codec = codec::Json;
+        type Codec = tellwire_json::Json;
     }
 
     type Reply = Result<Vec<u8>, Failure>;

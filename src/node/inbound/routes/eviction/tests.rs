@@ -91,7 +91,8 @@ async fn full_cache_stays_bounded_delivers_and_recovers() {
     assert!(link.is_cached(0) && !link.is_cached(last));
 
     // Larger batches make the cached routes grow beyond the limit.
-    let growing = (MAX_BYTES - FULL_BYTES) / (999 * MESSAGE_BYTES as usize) + 2;
+    let growth = usize::try_from(999 * MESSAGE_BYTES).unwrap();
+    let growing = (MAX_BYTES - FULL_BYTES) / growth + 2;
     let cached = link.tells.routes.targets.len();
     link.tell(0..growing, 1_000, 5);
     assert!(link.bytes() <= MAX_BYTES && link.tells.routes.targets.len() < cached);
