@@ -133,14 +133,17 @@ impl Peer for Atomr {
         let select = |actor| system.actor_selection(&format!("{address}/user/notes-{actor}"));
         let notes: Option<_> = (0..actors).map(select).collect();
         let echo = system.actor_selection(&format!("{address}/user/echo"));
-        Ok(Self {
+        let peer = Self {
             notes: notes.ok_or_else(unresolved)?,
             echo: echo.ok_or_else(unresolved)?,
             pending,
             reply_to: format!("{}/user/answers", system.local_address),
             next_number: Arc::default(),
             _system: system,
-        })
+        };
+        // Until the link exists, each tell would start a handshake of its own.
+        peer.ask(0).await?;
+        Ok(peer)
     }
 
     async fn tell(&self, actor: usize, sequence: u64) -> Result<(), Failure> {
